@@ -63,7 +63,7 @@ def test_next_batch_uses_partitions_added_by_another_process(store: Store) -> No
         producer.send(topic, b"", key=b"k").result()
         other_process.grow(store, "t", 9)
         later = [producer.send(topic, b"", key=key) for key in keys]
-        assert [one.result().partition for one in later] == [KeyPartitions(9)[key] for key in keys]
+        assert [future.result().partition for future in later] == [KeyPartitions(9)[key] for key in keys]
         other_process.grow(store, "t", 20)
         many = producer.send_many(topic, keys, keys=keys).result()
         assert set(many) == {KeyPartitions(20)[key] for key in keys}
@@ -86,13 +86,13 @@ def until_asleep(store: Store) -> None:
 def test_a_follower_that_sleeps_is_woken_by_new_partitions(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wakeup, "MAX_SLEEP", 2.0 * PATIENCE)  # by nothing else
     topic = store.topic("t")
-    found: Queue[Record[bytes, bytes | None]] = Queue()
-    follower = threading.Thread(target=lambda: [found.put(record) for record in islice(topic.read(until=None), 2)])
+    received: Queue[Record[bytes, bytes | None]] = Queue()
+    follower = threading.Thread(target=lambda: [received.put(record) for record in islice(topic.read(until=None), 2)])
     follower.start()
     until_asleep(store)
     other_process.grow(store, "t", 3, "there before it is followed")
-    assert found.get(timeout=PATIENCE).partition == 2
+    assert received.get(timeout=PATIENCE).partition == 2
     until_asleep(store)
     topic.append(b"wakes at once", partition=1)
-    assert found.get(timeout=PATIENCE).partition == 1
+    assert received.get(timeout=PATIENCE).partition == 1
     follower.join(PATIENCE)

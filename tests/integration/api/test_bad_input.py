@@ -62,13 +62,13 @@ def make_sound(path: Path) -> Path:
 @pytest.mark.parametrize("name", ["s.klite", "s"])
 def test_a_store_that_may_only_be_read_is_read_and_not_written(open_to_all: Path, name: str) -> None:
     path = make_sound(open_to_all / name)
-    found, opened = as_nobody(path)
-    assert found == "read [b'v']"
+    read_result, opened = as_nobody(path)
+    assert read_result == "read [b'v']"
     assert opened.startswith("error StorePermissionError"), opened
     assert name in opened
     assert "is read-only" in opened
-    found, refused = as_nobody(path, read_only=True)
-    assert found == "read [b'v']"
+    read_result, refused = as_nobody(path, read_only=True)
+    assert read_result == "read [b'v']"
     assert refused.startswith("error StorePermissionError"), refused
     assert "read_only" in refused or "read-only" in refused
 

@@ -1,4 +1,4 @@
-"""Interrupts: writers that are killed or stand still, and Ctrl-C in every call that blocks. In each layout."""
+"""Writers that are killed or suspended, and Ctrl-C in every blocking call, in each store layout."""
 
 import signal
 import time

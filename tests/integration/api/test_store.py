@@ -47,8 +47,8 @@ with kafkalite.connect(sys.argv[1]) as store:
     answers = store.topic("answers")
     with procs.python(code, store.path if store.path.suffix else f"{store.path}/"):
         store.topic("t").append_many([b"1", b"2"])
-        found = [record.value for record in islice(answers.read(until=None), 2)]
-    assert found == [b"1!", b"2!"]
+        replies = [record.value for record in islice(answers.read(until=None), 2)]
+    assert replies == [b"1!", b"2!"]
     assert store.check().ok
 
 

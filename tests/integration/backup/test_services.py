@@ -30,7 +30,7 @@ def command(*arguments: object) -> procs.Child:
 def restored(url: str, path: Path) -> list[bytes | None]:
     with kafkalite.connect(restore(url, path).path, create=False) as store:
         store.topic("other").append(b"it is not a replica")
-        return [one.value for one in store.topic("orders").read()]
+        return [record.value for record in store.topic("orders").read()]
 
 
 def use_endpoint(monkeypatch: pytest.MonkeyPatch, port: int) -> None:

@@ -1,4 +1,4 @@
-"""The program as people and pipes meet it: real processes, a real terminal, Ctrl-C, a reader that goes away."""
+"""The command line in real processes: with a terminal, with Ctrl-C, and with a pipe whose reader exits."""
 
 import os
 import pty

@@ -2,8 +2,8 @@
 
 gain, lose TIME PARTITION    a rebalance callback, with the machine's monotonic time
 read TIME PARTITION VALUE    a record
-forfeit TIME PARTITION       what it read since it gained the partition could not be committed when it closed
-stale accepted, refused      after SIGUSR1 it stops itself. When it is resumed, it commits offset 0, and exits
+forfeit TIME PARTITION       on closing, the member could not commit what it had read since the assignment
+stale accepted, refused      SIGUSR1 makes the member suspend itself. Once resumed, it commits offset 0 and exits
 """
 
 import os
@@ -39,8 +39,8 @@ def be_member(kind: str, bootstrap: str, path: str) -> None:
 
 
 def _report(what: str, partitions: Iterable[Any]) -> None:
-    for one in partitions:
-        say(what, time.monotonic_ns(), one.partition)
+    for topic_partition in partitions:
+        say(what, time.monotonic_ns(), topic_partition.partition)
 
 
 def _run(poll: Callable[[], None], rewind: Callable[[], object], refusal: type[Exception]) -> None:
@@ -68,14 +68,20 @@ def _librdkafka(bootstrap: str, settings: dict[str, Any]) -> None:
     is_closing = False
 
     def commit(offsets: dict[int, int]) -> None:
-        wanted = [confluent_kafka.TopicPartition(EVENTS, *one) for one in offsets.items()]
-        for one in consumer.commit(offsets=wanted, asynchronous=False) if wanted else ():
-            if one.error:
-                raise confluent_kafka.KafkaException(one.error)
+        to_commit = [confluent_kafka.TopicPartition(EVENTS, *position) for position in offsets.items()]
+        for result in consumer.commit(offsets=to_commit, asynchronous=False) if to_commit else ():
+            if result.error:
+                raise confluent_kafka.KafkaException(result.error)
 
     def revoke(_: object, partitions: list[Any]) -> None:
         try:
-            commit({one.partition: positions.pop(one.partition) for one in partitions if one.partition in positions})
+            commit(
+                {
+                    topic_partition.partition: positions.pop(topic_partition.partition)
+                    for topic_partition in partitions
+                    if topic_partition.partition in positions
+                }
+            )
         except confluent_kafka.KafkaException:
             # A cooperative member that closes during its JoinGroup has missed a generation, in any classic group.
             if not (is_closing and settings is LIBRDKAFKA["cooperative"]):
@@ -112,8 +118,8 @@ def _kafka_python(bootstrap: str) -> None:
 
     def poll() -> None:
         for records in consumer.poll(timeout_ms=1000).values():
-            for one in records:
-                say("read", time.monotonic_ns(), one.partition, one.value.decode())
+            for record in records:
+                say("read", time.monotonic_ns(), record.partition, record.value.decode())
 
     consumer.subscribe([EVENTS], listener=Listener())
     # Without metadata, kafka-python 3.0 joins twice, and drops its assignment if `poll` times out in the second join.

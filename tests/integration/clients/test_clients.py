@@ -101,12 +101,12 @@ def write(tools: Tools, store: kafkalite.Store, server: Server) -> Write:
     def write(client: str, codec: str) -> Written:
         topic = store.topic(codec, value=str)
         start = topic.end_offsets()
-        given = [f"{client}, {codec}, {number}: {'la' * 100}" for number in range(10)]
-        tools.run(client, "produce", *given, bootstrap=server.bootstrap, topic=codec, codec=codec)
-        found = [record.value for record in topic.read(start=start)]
+        sent = [f"{client}, {codec}, {number}: {'la' * 100}" for number in range(10)]
+        tools.run(client, "produce", *sent, bootstrap=server.bootstrap, topic=codec, codec=codec)
+        stored = [record.value for record in topic.read(start=start)]
         with WireClient(server.host, server.port) as wire:
             batch = b"".join(fetch(wire, codec, start[0]).records)
-        return Written(given, found, CODECS[batch[CODEC_AT] & 7])
+        return Written(sent, stored, CODECS[batch[CODEC_AT] & 7])
 
     return write
 
@@ -120,14 +120,14 @@ def codecs_of(request: pytest.FixtureRequest) -> Callable[[str], list[str]]:
 
 def cells(work: str) -> list[object]:
     """The clients that can do a work, each with its marks."""
-    found = []
+    params = []
     for name, client in CLIENTS.items():
         if work not in client.lacks:
             marks = [pytest.mark.needs(*client.needs)]
             if not client.quick or work not in ("produce", "consume"):
                 marks.append(pytest.mark.full)
-            found.append(pytest.param(name, marks=marks, id=name))
-    return found
+            params.append(pytest.param(name, marks=marks, id=name))
+    return params
 
 
 @pytest.mark.parametrize("client", cells("produce"))
@@ -185,18 +185,20 @@ def test_rebalance(client: str, tools: Tools, store: kafkalite.Store, server: Se
 
     def both_read() -> bool:
         send()
-        return bool(one.lines and other.lines)
+        return bool(first_member.lines and other.lines)
 
     def all_is_read() -> bool:
-        return sent <= {*one.lines, *other.lines}
+        return sent <= {*first_member.lines, *other.lines}
 
-    with Child(command) as one, Child(command) as other:
-        wait_until(both_read, one, other)
-        wait_until(all_is_read, one, other)  # kcat does not print a record that it has in hand when it is told to end
-        one.signal(signal.SIGTERM)
-        one.wait()
+    with Child(command) as first_member, Child(command) as other:
+        wait_until(both_read, first_member, other)
+        wait_until(
+            all_is_read, first_member, other
+        )  # kcat does not print a record that it has in hand when it is told to end
+        first_member.signal(signal.SIGTERM)
+        first_member.wait()
         send()
-        wait_until(all_is_read, one, other)
+        wait_until(all_is_read, first_member, other)
 
 
 @pytest.mark.parametrize("client", cells("join"))
@@ -237,16 +239,16 @@ def test_transact(client: str, tools: Tools, store: kafkalite.Store, server: Ser
         tools.command(client, "transact", bootstrap=server.bootstrap, topic=topic, output=output)
         for topic, output in pairwise(names)
     ]
-    given = [f"value {number}" for number in range(25)]
-    first.append_many(given)
-    with Child(commands[0]) as one, Child(commands[1]) as two:
-        wait_until(lambda: last.end_offsets()[0] and len(list(last.read())) >= len(given), one, two)
-        for member in (one, two):
+    sent = [f"value {number}" for number in range(25)]
+    first.append_many(sent)
+    with Child(commands[0]) as first_member, Child(commands[1]) as two:
+        wait_until(lambda: last.end_offsets()[0] and len(list(last.read())) >= len(sent), first_member, two)
+        for member in (first_member, two):
             member.signal(signal.SIGTERM)
             member.wait()
     for topic in topics[1:]:
-        assert [record.value for record in topic.read()] == given
-        assert topic.end_offsets()[0] > 2 * len(given), "nothing was aborted"
+        assert [record.value for record in topic.read()] == sent
+        assert topic.end_offsets()[0] > 2 * len(sent), "nothing was aborted"
         assert next(group for group in store.admin.groups() if group.group_id == topic.name).state == "Empty"
 
 

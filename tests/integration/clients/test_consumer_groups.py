@@ -78,9 +78,9 @@ class Group:
 def group(tmp_path: Path) -> Iterator[Group]:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         with kafkalite.serve(store, port=0, group_consumer_heartbeat_interval_ms=100) as server:
-            found = Group(store, server.bootstrap)
-            yield found
-            found.close()
+            running_group = Group(store, server.bootstrap)
+            yield running_group
+            running_group.close()
         assert store.check().ok
 
 

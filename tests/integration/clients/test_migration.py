@@ -25,7 +25,8 @@ class Group:
     """Members in processes of their own, and a thread that appends to all partitions."""
 
     def __init__(self, store: kafkalite.Store, bootstrap: str) -> None:
-        self._store, self._bootstrap = store, bootstrap
+        self._store = store
+        self._bootstrap = bootstrap
         self._topic = store.topic(EVENTS, partitions=PARTITIONS, value=str)
         self._members: list[Child] = []
         self.running: list[Child] = []
@@ -62,11 +63,14 @@ class Group:
     def _wait(self, is_so: Callable[[], object]) -> None:
         deadline = Deadline(PATIENCE_S)
         while not is_so():
-            assert not deadline.passed(), ([(one.lines[-3:], one.complaints) for one in self._members], self.info())
+            assert not deadline.passed(), (
+                [(member.lines[-3:], member.complaints) for member in self._members],
+                self.info(),
+            )
             threading.Event().wait(0.1)
 
     def info(self) -> kafkalite.GroupInfo | None:
-        return next((one for one in self._store.admin.groups() if one.group_id == GROUP), None)
+        return next((description for description in self._store.admin.groups() if description.group_id == GROUP), None)
 
     def settle(self, kind: str) -> None:
         """Wait until the group has this type, and each member and each partition has had a new record."""
@@ -113,9 +117,9 @@ class Group:
 def group(tmp_path: Path) -> Iterator[Group]:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         with kafkalite.serve(store, port=0, group_consumer_heartbeat_interval_ms=HEARTBEAT_MS) as server:
-            found = Group(store, server.bootstrap)
-            yield found
-            found.close()
+            running_group = Group(store, server.bootstrap)
+            yield running_group
+            running_group.close()
         assert store.check().ok
 
 

@@ -14,6 +14,6 @@ def browser() -> Iterator[Any]:
     api = pytest.importorskip("playwright.sync_api", reason="the page needs a browser")
     api.expect.set_options(timeout=60_000)
     with api.sync_playwright() as playwright:
-        found = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
-        yield found
-        found.close()
+        chromium = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        yield chromium
+        chromium.close()

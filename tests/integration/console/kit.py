@@ -71,13 +71,13 @@ class Departure:
 @cache
 def flights() -> list[tuple[dict[str, Any], bytes | None, int]]:
     """The value, key and timestamp of each flight, in order of time."""
-    found = []
+    rows = []
     for line, key, timestamp_ms in read_flights().rows:
         cells = line.decode().split(",")
         value: dict[str, Any] = {name: cells[COLUMN[name]] for name in TEXT_FIELDS}
         value |= {name: None if cells[COLUMN[name]] == "NA" else int(cells[COLUMN[name]]) for name in NUMBER_FIELDS}
-        found.append((value, key, timestamp_ms))
-    return sorted(found, key=lambda one: one[2])
+        rows.append((value, key, timestamp_ms))
+    return sorted(rows, key=lambda flight: flight[2])
 
 
 def values() -> list[dict[str, Any]]:
@@ -126,7 +126,7 @@ def _add_schemas(store: kafkalite.Store) -> None:
                 topic.append_many([serialize(value, context) for value in late])
         records = list(other.topic("_schemas").read())
     schemas = store.topic("_schemas", cleanup_policy="compact")
-    schemas.append_many([one.value for one in records], keys=[one.key for one in records])
+    schemas.append_many([record.value for record in records], keys=[record.key for record in records])
 
 
 @contextlib.contextmanager
@@ -137,8 +137,8 @@ def departing(store: kafkalite.Store) -> Iterator[None]:
     def write() -> None:
         topic, rows = store.topic("departures", value=kafkalite.JSON), cycle(flights())
         for count in cycle(range(5, 40)):
-            some, keys, _ = zip(*islice(rows, count), strict=True)
-            topic.append_many(some, keys=keys)
+            flight_values, keys, _ = zip(*islice(rows, count), strict=True)
+            topic.append_many(flight_values, keys=keys)
             if ending.wait(0.25):
                 return
 
@@ -147,7 +147,7 @@ def departing(store: kafkalite.Store) -> Iterator[None]:
             while not ending.wait(1):
                 group.poll(timeout=0.2)
 
-    threads = [threading.Thread(target=each) for each in (write, read)]
+    threads = [threading.Thread(target=work) for work in (write, read)]
     for thread in threads:
         thread.start()
     try:
@@ -208,7 +208,7 @@ def page_of(
 def chart_labels(page: Page) -> list[str]:
     """The texts of all charts on a canvas. None may touch another, or cross the edge."""
     page.evaluate("new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve)))")
-    found = []
+    seen_texts = []
     script = "(all) => all.filter((one) => one.offsetWidth).map((one) => [one.width, one.height, one.texts])"
     for width, height, texts in page.locator("canvas").evaluate_all(script):
         for index, (text, left, top, right, bottom) in enumerate(texts):
@@ -216,8 +216,8 @@ def chart_labels(page: Page) -> list[str]:
             assert -1 <= top <= bottom <= height + 1, text
             for other, *box in texts[:index]:
                 assert left > box[2] or right < box[0] or top > box[3] or bottom < box[1], (text, other)
-            found.append(text)
-    return found
+            seen_texts.append(text)
+    return seen_texts
 
 
 def front(page: Page) -> Locator:

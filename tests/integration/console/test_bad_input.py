@@ -129,7 +129,7 @@ def bounded_page(browser: Browser, url: str, racing: str | None = None) -> Itera
     """A page that stays responsive, because neither a response nor the document grows with the store."""
     sizes = []
     with page_of(browser, url, racing=racing) as page:
-        page.on("response", lambda one: sizes.append(int(one.headers.get("content-length", 0))))
+        page.on("response", lambda response: sizes.append(int(response.headers.get("content-length", 0))))
         page.evaluate(
             """() => {
                 Object.assign(window, { elements: 0, longest: 0 });
@@ -232,7 +232,9 @@ def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser
             with kafkalite.connect(hosts.url) as store:
                 store.topic("orders").append(b"after")
             expect(follower.locator("td.value")).to_have_text(["after"])
-            expect(page.locator("td .badge")).to_have_text(["offline" if one == leader else "in sync" for one in "abc"])
+            expect(page.locator("td .badge")).to_have_text(
+                ["offline" if host == leader else "in sync" for host in "abc"]
+            )
             hosts.stop()
             page.get_by_text("The store is not responding").wait_for()
             page.get_by_text("Their state is unknown").wait_for()

@@ -92,7 +92,9 @@ class Site:
 SITES = "file-light", "file-dark", "file-phone", "server-light", "kafka-light"
 
 
-@pytest.fixture(scope="module", params=[pytest.param(one, marks=pytest.mark.xdist_group(one)) for one in SITES])
+@pytest.fixture(
+    scope="module", params=[pytest.param(site_name, marks=pytest.mark.xdist_group(site_name)) for site_name in SITES]
+)
 def site(request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     backend, view = request.param.split("-")
     directory = tmp_path_factory.mktemp(request.param)
@@ -129,7 +131,7 @@ def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
         click(page, "Load more")
         page.get_by_text("200 records.").wait_for()
         newest = page.locator("td.time").all_inner_texts()
-        assert newest == [utc_time(one[2]).strftime("%F %T.000") for one in flights()[:-201:-1]]
+        assert newest == [utc_time(flight[2]).strftime("%F %T.000") for flight in flights()[:-201:-1]]
         enter(page, Text='"dest": "hnl"')
         page.keyboard.press("Enter")
         page.get_by_text(f"{len(to_honolulu)} matches, searched all").wait_for()
@@ -142,15 +144,15 @@ def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
         page.reload()
         page.get_by_text(f"{len(to_honolulu)} matches").wait_for()
         expect(page.get_by_label("Text", exact=True)).to_have_value('"dest": "hnl"')
-        cells = [json.dumps(one[name]) for one in to_honolulu for name in ("carrier", "origin", "dep_delay")]
+        cells = [json.dumps(flight[name]) for flight in to_honolulu for name in ("carrier", "origin", "dep_delay")]
         expect(page.locator("td.cell")).to_have_text(cells)
         site.picture(page, "records")
 
 
 def test_a_record_is_opened_copied_and_downloaded(site: Site) -> None:
-    value, key, _ = next(one for one in flights() if one[1] == b"N14228")
+    value, key, _ = next(flight for flight in flights() if flight[1] == b"N14228")
     with site.open("#topics/flights?key=N14228&from=oldest") as page:
-        page.get_by_text(f"{sum(one[1] == key for one in flights())} matches, searched all").wait_for()
+        page.get_by_text(f"{sum(flight[1] == key for flight in flights())} matches, searched all").wait_for()
         page.keyboard.press("ArrowDown")
         page.keyboard.press("Enter")
         page.get_by_text("nycflights13").wait_for()
@@ -179,7 +181,7 @@ def test_following_shows_new_records_that_match(site: Site) -> None:
         page.get_by_text(re.compile(r"Following: \d\d+ matches")).wait_for()
         click(page, "Follow live")
         page.get_by_text("Stopped.").wait_for()
-        assert {json.loads(one)["origin"] for one in page.locator("td.value").all_inner_texts()} == {"JFK"}
+        assert {json.loads(cell)["origin"] for cell in page.locator("td.value").all_inner_texts()} == {"JFK"}
 
 
 # Topics
@@ -250,7 +252,7 @@ def test_a_topic_is_created_and_written(site: Site) -> None:
         site.picture(page, "append")
         click(page, "Append")
         page.get_by_text("1 record.").wait_for()
-        assert [(one.partition, *one[4:]) for one in gates.read()] == [
+        assert [(record.partition, *record[4:]) for record in gates.read()] == [
             (1, b"N14228", b'{"gate": "C71"}', (("source", b"tower"),))
         ]
         click(page, "Append record")
@@ -372,10 +374,12 @@ def test_a_topic_says_that_it_deletes_finished_jobs(site: Site) -> None:
 
 def test_offsets_are_reset_after_a_preview(site: Site) -> None:
     def committed() -> dict[int, int | None]:
-        return {one.partition: one.committed for one in site.store.admin.groups("billing")[0].partitions}
+        return {
+            partition.partition: partition.committed for partition in site.store.admin.groups("billing")[0].partitions
+        }
 
     before, since = committed(), 1_358_208_000_000  # January 15
-    earlier = Counter(one.partition for one in site.store.topic("flights").read() if one.timestamp_ms < since)
+    earlier = Counter(record.partition for record in site.store.topic("flights").read() if record.timestamp_ms < since)
     with site.open(refusals=[400], racing="group") as page:
         page.get_by_role("table").wait_for()
         page.keyboard.press("2")
@@ -440,7 +444,10 @@ def test_two_versions_of_a_schema_are_compared(site: Site) -> None:
         site.picture(page, "schema")
         enter(page, Compare_with="nothing", Version="1")
         page.get_by_text("id 1").wait_for()
-        assert [one["type"] for one in json.loads(clipboard(page, "Copy the schema"))["fields"]] == ["string", "int"]
+        assert [field["type"] for field in json.loads(clipboard(page, "Copy the schema"))["fields"]] == [
+            "string",
+            "int",
+        ]
 
 
 def test_persistent_queries_show_their_lag_and_errors(site: Site) -> None:
@@ -456,7 +463,7 @@ def test_persistent_queries_show_their_lag_and_errors(site: Site) -> None:
         click(page, "Drop query")
         expect(page.locator("dialog")).to_have_count(0)
         expect(row(page, "late")).to_have_count(0)
-    assert [one["name"] for one in site.store.sql("SHOW QUERIES")] == ["by_origin", "codes"]
+    assert [query["name"] for query in site.store.sql("SHOW QUERIES")] == ["by_origin", "codes"]
 
 
 def test_the_overview(site: Site) -> None:
@@ -490,7 +497,9 @@ def test_a_chart_has_one_series_per_group(site: Site) -> None:
             "SELECT _timestamp::DATE AS day, origin, round(avg(dep_delay), 1) AS delay\n"
             "FROM flights\nGROUP BY day, origin\nORDER BY day, origin",
         )
-        page.get_by_text(f"{len({(time // 86_400_000, one['origin']) for one, _, time in flights()})} rows.").wait_for()
+        page.get_by_text(
+            f"{len({(time // 86_400_000, flight['origin']) for flight, _, time in flights()})} rows."
+        ).wait_for()
         expect(page.locator(".u-legend .u-label")).to_have_text(["day", "EWR", "JFK", "LGA"])
         assert {"day", "delay"} <= set(chart_labels(page))
         site.picture(page, "sql")
@@ -532,8 +541,8 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
         until(lambda: Counter(page.locator(".result td:first-child").all_inner_texts()) == latest)
         run_query(page, "SELECT flight, count(*) AS n FROM flights GROUP BY ALL ORDER BY n DESC, flight LIMIT 9")
         counts = Counter(value["flight"] for value in values())
-        top = sorted(counts, key=lambda one: (-counts[one], one))[:9]
-        expect(page.locator(".bars [role=rowheader]")).to_have_text([str(one) for one in top])
+        top = sorted(counts, key=lambda group_key: (-counts[group_key], group_key))[:9]
+        expect(page.locator(".bars [role=rowheader]")).to_have_text([str(group_key) for group_key in top])
         run_query(page, "SELECT origin, carrier, count(*) AS n FROM flights GROUP BY ALL ORDER BY ALL")
         pairs = sorted({(value["origin"], value["carrier"]) for value in values()})
         expect(page.locator(".bars [role=rowheader]:nth-child(2)")).to_have_text([carrier for _, carrier in pairs])

@@ -1,4 +1,4 @@
-"""Queries of the console: what they print, their limits, and how they end."""
+"""The console's queries: their output, their limits, and how they terminate."""
 
 import asyncio
 import json
@@ -17,15 +17,15 @@ pytest.importorskip("duckdb", reason="queries need the sql extra")
 
 async def lines_of(store: kafkalite.Store, text: str, most: int = 10_000, *, write: bool = False) -> list[Any]:
     """The first lines that a query prints."""
-    found = []
+    messages = []
     queries = query.Queries(str(store.path), write=write)
     lines = queries.run(text, is_confirmed=write)
     async for line in lines:
-        found.append(json.loads(line))
-        if len(found) == most:
+        messages.append(json.loads(line))
+        if len(messages) == most:
             break
     await lines.aclose()
-    return found
+    return messages
 
 
 def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path: Path) -> None:
@@ -46,8 +46,8 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
             lines_of(store, "INSERT INTO copy SELECT * FROM orders EMIT CHANGES"),
         )
 
-    one, cut, wrong, endless, refused = asyncio.run(run())
-    assert one[1:] == [
+    complete, cut, wrong, endless, refused = asyncio.run(run())
+    assert complete[1:] == [
         {"kinds": ["number", None, "number", "number", "label"]},
         [7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'],
         {"is_truncated": False, "warnings": []},
@@ -103,7 +103,7 @@ def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Pat
 
     async def run() -> list[list[str]]:
         queries = query.Queries(str(store.path), write=False)
-        found = []
+        outputs = []
         for is_ended in False, True:
             queries.prepare()
             queries.prepare()
@@ -112,16 +112,16 @@ def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Pat
             if is_ended:  # by the system, for its memory
                 waiting.kill()
                 await waiting.wait()
-            found.append([line async for line in queries.run("SELECT n FROM orders")])
+            outputs.append([line async for line in queries.run("SELECT n FROM orders")])
             assert waiting.returncode == (-signal.SIGKILL if is_ended else 0)
         queries.prepare()
         waiting = await queries._next
         await queries.close()
         assert waiting.returncode is not None
-        return found
+        return outputs
 
-    one, other = asyncio.run(run())
-    assert (one, one[2], len(one)) == (other, "[1]", 4)
+    first, other = asyncio.run(run())
+    assert (first, first[2], len(first)) == (other, "[1]", 4)
 
 
 def test_closing_ends_the_process_of_a_query_that_is_still_running(open_store: OpenStore, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Killed containers leave nothing that grows, or that keeps another user out."""
+"""Killed containers leave behind no files that accumulate, or that lock out another user."""
 
 from pathlib import Path
 

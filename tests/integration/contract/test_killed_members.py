@@ -1,4 +1,4 @@
-"""What a pool's supervisor does for workers that are killed: it excuses their deliveries, or leaves their group."""
+"""When a worker is killed, the pool's supervisor excuses its deliveries, or removes it from its group."""
 
 import subprocess
 import sys

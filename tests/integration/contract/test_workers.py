@@ -1,4 +1,4 @@
-"""Pools of workers do the same on a store and on a cluster.
+"""Worker pools behave the same on a store and on a cluster.
 
 `fill` creates the topic "jobs" from a list of values for each partition. `values("began")` and `values("handled")` list
 the records whose calls have begun and succeeded.

@@ -60,7 +60,10 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
         assert any("failed, attempt 1 of 2: RetryAfter" in line for line in command.complaints)
         for result in (*results.values(), doubled):
             result.refresh()
-    assert {action: (one.status, one.attempts, errors_of(one)) for action, one in results.items()} == expected
+    assert {
+        action: (task_result.status, task_result.attempts, errors_of(task_result))
+        for action, task_result in results.items()
+    } == expected
     assert doubled.return_value == 42
     assert "  | ValueError: 0" in command.complaints, "a failure is logged with its traceback"
 
@@ -69,14 +72,16 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
 def test_options_limit_the_queues_and_each_worker(tmp_path: Path) -> None:
     with project(tmp_path, MAX_ATTEMPTS=1) as backend:
         mail = act.using(queue_name="mail")
-        ids = [one.id for one in (act.enqueue("return"), *map(mail.enqueue, ["hang", "return", "return"]))]
+        ids = [
+            task_result.id for task_result in (act.enqueue("return"), *map(mail.enqueue, ["hang", "return", "return"]))
+        ]
         (tmp_path / "site_settings.py").rename(tmp_path / "other_settings.py")
         options = f"-q mail --job-timeout 3 --max-jobs 1 --burst -v 0 --settings other_settings --pythonpath {tmp_path}"
         with procs.Child([sys.executable, "-m", "django", "kafkalite_worker", *options.split()]) as command:
             command.succeed()
         other, slow, *quick = map(backend.get_result, ids)
     assert (other.status, slow.status, errors_of(slow)) == ("READY", "FAILED", [TaskTimeoutError])
-    assert len({one.worker_ids[0] for one in quick if one.status == "SUCCESSFUL"}) == 2
+    assert len({task_result.worker_ids[0] for task_result in quick if task_result.status == "SUCCESSFUL"}) == 2
     assert not [line for line in command.complaints if " INFO " in line]
 
 
@@ -128,13 +133,13 @@ print(act.using(queue_name="mail", run_after=datetime.now(UTC) + timedelta(secon
 def test_idle_pools_of_different_queues_start_a_scheduled_task_by_themselves(tmp_path: Path) -> None:
     write_project(tmp_path, tasks_setting(tmp_path / "tasks.klite"))
     with pool(tmp_path, "-q", "default") as other, pool(tmp_path, "-q", "mail") as mail:
-        until(lambda: all("is running" in "".join(one.complaints) for one in (other, mail)), "the workers")
+        until(lambda: all("is running" in "".join(process.complaints) for process in (other, mail)), "the workers")
         with procs.python(ENQUEUE_LATER, env={"DJANGO_SETTINGS_MODULE": "site_settings"}, cwd=tmp_path) as client:
             (task_id,) = client.succeed()
         until(lambda: any(task_id in line and "SUCCESSFUL" in line for line in mail.complaints), "the task")
-        for one in (other, mail):
-            one.signal(signal.SIGTERM)
-            one.succeed()
+        for process in (other, mail):
+            process.signal(signal.SIGTERM)
+            process.succeed()
         assert task_id not in "".join(other.complaints)
 
 
@@ -318,4 +323,4 @@ def test_each_test_of_a_site_has_a_temporary_store(tmp_path: Path, runner: str) 
         (tmp_path / "shop" / f"{name}.py").write_text(MIGRATION if name.endswith("1") else "")
     with procs.Child([sys.executable, *runner.split()], cwd=tmp_path) as tests:
         tests.succeed()
-    assert [one.name for one in tmp_path.glob("*.klite")] == ["own.klite"]
+    assert [file.name for file in tmp_path.glob("*.klite")] == ["own.klite"]

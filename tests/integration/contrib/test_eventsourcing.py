@@ -162,8 +162,8 @@ def test_versions_in_any_order_give_the_results_of_the_sqlite_module(seed: int, 
     highest = dict.fromkeys((uuid4(), uuid4()), 0)
 
     def compare(name: str, *arguments: Any, **options: Any) -> None:
-        found, expected = (outcome(getattr(one, name), *arguments, **options) for one in (ours, theirs))
-        assert found == expected, (name, arguments, options)
+        actual, expected = (outcome(getattr(recorder, name), *arguments, **options) for recorder in (ours, theirs))
+        assert actual == expected, (name, arguments, options)
 
     def maybe(low: int, high: int) -> int | None:
         return choose.choice([None, choose.randint(low, high)])
@@ -232,7 +232,7 @@ def test_an_erased_aggregate_leaves_gaps_that_readers_pass() -> None:
             recorder.topic.delete_key(str(erased.id))
         with pytest.raises(AggregateNotFoundError):
             application.repository.get(aggregates[0].id)
-        assert [one.id for one in recorder.select_notifications(1, 2)] == [2, 4]
+        assert [notification.id for notification in recorder.select_notifications(1, 2)] == [2, 4]
         assert recorder.max_notification_id() == 4
         with recorder.subscribe() as subscription:
             assert [next(subscription).id, next(subscription).id] == [2, 4]

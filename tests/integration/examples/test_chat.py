@@ -84,7 +84,7 @@ def shown(events: Events) -> str:
 
 def wait_for_token(tasks: Tasks, chat_id: str) -> kafkalite.Record[str, object]:
     records = tasks.store.topic("streams", key=str, value=kafkalite.JSON).read(until=None, timeout=60)
-    return next(one for one in records if one.key.endswith(chat_id) and one.value["type"] == "token")
+    return next(record for record in records if record.key.endswith(chat_id) and record.value["type"] == "token")
 
 
 def test_a_stream_resumes_after_each_event_of_two_attempts(client: httpx2.Client) -> None:

@@ -50,18 +50,20 @@ def ledger(directory: Path, change: tuple[str, str] = NO_CHANGE) -> Iterator[Mod
 def check_vouchers(bank: ModuleType, deposit: int) -> Counter[str]:
     """The buyer made one deposit, and each voucher has its own amount. Return how many each account has received."""
     _, *records = bank.events.read()
-    bought = [one.value.amount for one in records if isinstance(one.value, bank.Withdrawn)]
-    paid = [one for one in records if isinstance(one.value, bank.Deposited)]
+    bought = [record.value.amount for record in records if isinstance(record.value, bank.Withdrawn)]
+    paid = [record for record in records if isinstance(record.value, bank.Deposited)]
     assert bought
-    assert sorted(one.value.amount for one in paid) == sorted(bought) == sorted(set(bought)), "not paid once"
+    assert sorted(record.value.amount for record in paid) == sorted(bought) == sorted(set(bought)), "not paid once"
     balances = Counter(buyer=deposit)
-    for one in records:
-        balances[one.key] += one.value.amount if isinstance(one.value, bank.Deposited) else -one.value.amount
-        assert balances[one.key] >= 0, "overdrawn"
+    for record in records:
+        balances[record.key] += (
+            record.value.amount if isinstance(record.value, bank.Deposited) else -record.value.amount
+        )
+        assert balances[record.key] >= 0, "overdrawn"
     assert {task.reason for task in bank.app.find("READY", "RUNNING", "FAILED")} <= {"ValueError: refused"}
     bank.project()
     assert dict(bank.database.execute("SELECT * FROM balances")) == dict(balances)
-    return Counter(one.key for one in paid)
+    return Counter(record.key for record in paid)
 
 
 def sweep_vouchers(root: Path, interruption: str, change: tuple[str, str] = NO_CHANGE) -> None:
@@ -143,7 +145,9 @@ load, steps = arm, []
 
 @pytest.mark.full
 def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Path, seed: int) -> None:
-    chance, rounds, size = random.Random(seed), 8, 50
+    chance = random.Random(seed)
+    rounds = 8
+    size = 50
     with ledger(tmp_path) as bank:
         bank.events.append(bank.Deposited(10**6), key="buyer")
         for first in range(1, rounds * size, size):
@@ -166,7 +170,10 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
 
 # Erasure
 
-DEPOSIT, SAVINGS, VOUCHER, STRANGERS = 7_301_948_265_017, 5_820_377_164_903, 1_946_028_753_311, 9_157_463_820_449
+DEPOSIT = 7_301_948_265_017
+SAVINGS = 5_820_377_164_903
+VOUCHER = 1_946_028_753_311
+STRANGERS = 9_157_463_820_449
 SECRETS = (DEPOSIT, SAVINGS, DEPOSIT + SAVINGS)  # only a snapshot and the projection have the sum
 
 

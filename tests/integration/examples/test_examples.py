@@ -1,5 +1,4 @@
-"""Every example runs as a newcomer runs it: from anywhere, with nothing but kafkalite, leaving nothing
-behind."""
+"""Every example runs from any directory, needs only kafkalite, and leaves no files behind."""
 
 import ast
 import os
@@ -109,9 +108,9 @@ def test_example_prints_what_it_shows_and_leaves_nothing(name: str, tmp_path: Pa
 
 
 def test_no_example_uses_what_windows_lacks() -> None:
-    found = {path: posix_only(path.read_text(encoding="utf-8")) for path in EXAMPLES.rglob("*.py")}
-    assert len(found) > len(EXPECTED)
-    assert {path: names for path, names in found.items() if names} == {}
+    posix_uses = {path: posix_only(path.read_text(encoding="utf-8")) for path in EXAMPLES.rglob("*.py")}
+    assert len(posix_uses) > len(EXPECTED)
+    assert {path: names for path, names in posix_uses.items() if names} == {}
 
 
 def test_canary_posix_only_code_is_found() -> None:

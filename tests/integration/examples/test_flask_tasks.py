@@ -1,4 +1,4 @@
-"""The Flask example behaves as its twin on huey does, and is no longer."""
+"""The Flask example behaves like its huey version, and its code is not longer."""
 
 import ast
 import hashlib

@@ -1,7 +1,7 @@
 """A client process that performs random operations, and records its requests and their results.
 
-`Client` is sound; the others are what a client would see of a store that breaks one promise each, for canaries. `live`
-is what a process of the crowd runs.
+`Client` is correct. Its subclasses are canaries: each simulates a store that violates one guarantee. `live` is the
+function that each client process runs.
 """
 
 import os
@@ -150,8 +150,10 @@ class Client:
     def ends(self) -> None:
         """Where a topic's partitions end, at one moment."""
         topic, number = self._topic(), self._recorder.reads()
-        found = topic.end_offsets()
-        self._recorder.saw(number, {}, ends={log_name(topic.name, partition): end for partition, end in found.items()})
+        end_offsets = topic.end_offsets()
+        self._recorder.saw(
+            number, {}, ends={log_name(topic.name, partition): end for partition, end in end_offsets.items()}
+        )
 
     def read_on(self) -> None:
         """From where this client's last look at the topic ended to the end that there is now."""
@@ -161,12 +163,12 @@ class Client:
             self._next[topic.name] = {number: max(0, end - MAX_INLINE_ROWS // 4) for number, end in ends.items()}
         start = self._next[topic.name]
         number = self._recorder.reads()
-        found: dict[int, list[Name]] = {partition: [] for partition in start}
+        names_read: dict[int, list[Name]] = {partition: [] for partition in start}
         for record in topic.read(start=start):
-            assert record.offset == start[record.partition] + len(found[record.partition])
-            found[record.partition].append(name_of(record.value))
-        seen: dict[str, Run] = {log_name(topic.name, part): (start[part], names) for part, names in found.items()}
-        self._next[topic.name] = {part: start[part] + len(names) for part, names in found.items()}
+            assert record.offset == start[record.partition] + len(names_read[record.partition])
+            names_read[record.partition].append(name_of(record.value))
+        seen: dict[str, Run] = {log_name(topic.name, part): (start[part], names) for part, names in names_read.items()}
+        self._next[topic.name] = {part: start[part] + len(names) for part, names in names_read.items()}
         ends_now = {log_name(topic.name, part): end for part, end in self._next[topic.name].items()}
         self._recorder.saw(number, seen, ends=ends_now, reader=f"on {topic.name}")
 
@@ -178,9 +180,9 @@ class Client:
         start = self._random.randint(0, end)
         number = self._recorder.reads()
         until = min(end, start + self._random.randrange(MAX_INLINE_ROWS))
-        found = list(topic.read(partition, start=start, until=until))
-        assert [record.offset for record in found] == list(range(start, until))
-        run = (start, [name_of(record.value) for record in found])
+        records = list(topic.read(partition, start=start, until=until))
+        assert [record.offset for record in records] == list(range(start, until))
+        run = (start, [name_of(record.value) for record in records])
         self._recorder.saw(number, {log_name(topic.name, partition): run})
 
     def follow(self) -> None:
@@ -259,7 +261,8 @@ class Halving(Client):
     """What a store would be that commits the records of one call one after another."""
 
     def append_many(self) -> None:
-        topic, parts = self._topics["three"], 6
+        topic = self._topics["three"]
+        parts = 6
         number = self._recorder.writes(parts)
         for part in range(parts):
             topic.append(self._value(number, part, parts), partition=part % 3)
@@ -319,13 +322,13 @@ def live(
     if fate != "live":
         number = signal.SIGKILL if fate == "kill" else signal.SIGSTOP
         _strike_at(draw.choice((15, 60, 400)), draw, number, recorder, doing)
-    one = kind(path, recorder, seed)
-    doing.append(one)
+    running_client = kind(path, recorder, seed)
+    doing.append(running_client)
     for _ in range(draw.choice((10, 60, 400))):
-        one.act()
+        running_client.act()
         board[cell] += 1
         time.sleep(draw.expovariate(1 / pause_s))
-    one.close()
+    running_client.close()
 
 
 def _flush_slowly(flush: Callable[..., None], seconds: float, *given: Any) -> None:

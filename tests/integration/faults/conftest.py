@@ -25,7 +25,7 @@ def scratch(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 @pytest.fixture
 def tasks(monkeypatch: pytest.MonkeyPatch) -> Tasks:
     """The background thread does what the test tells it, when the test tells it."""
-    found = Tasks()
-    monkeypatch.setattr(background, "after", found.after)
-    monkeypatch.setattr(heartbeat, "BackgroundThread", lambda _: found)
-    return found
+    manual_tasks = Tasks()
+    monkeypatch.setattr(background, "after", manual_tasks.after)
+    monkeypatch.setattr(heartbeat, "BackgroundThread", lambda _: manual_tasks)
+    return manual_tasks

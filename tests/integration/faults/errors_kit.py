@@ -67,7 +67,7 @@ def unsafe(world: World, dirt: Dirt) -> list[str]:
     file, end = where(world.path, durable)
     _, start = where(world.path, segment.position_of(segment.number_of(durable), 0))
     status = file.stat()
-    return [f"{file.name}: {found}" for found in dirt.unsafe((status.st_dev, status.st_ino), start, end)]
+    return [f"{file.name}: {unsafe_range}" for unsafe_range in dirt.unsafe((status.st_dev, status.st_ino), start, end)]
 
 
 def is_early(world: World) -> bool:

@@ -74,8 +74,8 @@ def decode_payload(magic: int, codec: int) -> Callable[[bytes], None]:
 
 
 def decode_frame(data: bytes) -> None:
-    found = frame.decode(data, 0, 1 << 32 | 96)
-    assert found is None or found.end > found.position
+    decoded = frame.decode(data, 0, 1 << 32 | 96)
+    assert decoded is None or decoded.end > decoded.position
     if len(data) >= frame.HEADER_SIZE:
         frame.batch_of(data, 1 << 32 | 96, 16)
 

@@ -1,6 +1,6 @@
 """The operations that faults are injected into, each with its setup.
 
-`act` may be left at any step by a crash or by an error, and may be called again afterwards, faults or not.
+A crash or an error may interrupt `act` at any step. It may then be called again, with or without faults.
 """
 
 import contextlib
@@ -62,13 +62,13 @@ def append_over_partitions(world: World) -> None:
 def append_queued(world: World) -> None:
     """Three commits that go into one transaction, as those of one producer do."""
     state = world.topic._state
-    given = [world.notes.values(2) for _ in range(3)]
+    batches = [world.notes.values(2) for _ in range(3)]
     operations = [
         Operation([Append(state.log_ids[number], batch(value), state) for number, value in enumerate(values)])
-        for values in given
+        for values in batches
     ]
     engine_of(world.store).commit_all(operations)
-    for operation, values in zip(operations, given, strict=True):
+    for operation, values in zip(operations, batches, strict=True):
         assert operation.is_done
         assert operation.error is None
         for number, (value, offset) in enumerate(zip(values, operation.offsets, strict=True)):

@@ -1,14 +1,14 @@
-"""Power cuts: a scenario runs on a store, and the power is cut at every moment of it.
+"""Simulated power failures: a scenario runs on a store, and the power is cut at every point of it.
 
-`Story` is the memory outside the store: the states that it went through, one for each commit; up to where it was
-promised (acknowledged under `commit`, before a finished flush or close otherwise); which commits had begun. What a
-store may hold after a cut is one of the states from the promised one to the last begun, and nothing else: each holds
-whole commits only, in order, with dense offsets.
+`Story` records, outside the store, the state after each commit. It also records which commits had begun, and which were
+guaranteed to be durable: those acknowledged under `durability="commit"`, or otherwise those before a completed flush or
+close. After a power failure, the store must be in one of the states from the last durable one to the last begun one.
+Each state has only whole commits, in order, with contiguous offsets.
 
-    ScenarioWriter    uses a store and writes the story
-    Recording         a machine's changes, and the story told meanwhile
-    cuts              the images of a recording: every moment, by every fate, with an index beside it
-    RecoveryChecker   restores an image, opens, compares and uses it; counts its findings in the ledger
+    ScenarioWriter    uses a store, and records its `Story`
+    Recording         a machine's disk changes, and the `Story` recorded with them
+    cuts              the disk images of a recording: every crash point with every outcome, each with an index file
+    RecoveryChecker   restores an image, opens, compares and uses it, and counts its findings in the ledger
 """
 
 import hashlib
@@ -92,10 +92,10 @@ class Story:
     def allowed(self, moment: int) -> list[Topics | None]:
         """What may be found after a cut before change number `moment`."""
         begun = sum(at < moment for at in self._begun)
-        found = self._states[self.promised(moment) : begun + 1]
+        candidates = self._states[self.promised(moment) : begun + 1]
         if self.promised(moment) == 0 and (self._seen_at is None or moment < self._seen_at):
-            return [*self._before, *found[1:]]
-        return found
+            return [*self._before, *candidates[1:]]
+        return candidates
 
     def moment_of(self, count: int) -> int:
         """After how many changes so many commits were promised."""
@@ -213,7 +213,9 @@ class ScenarioWriter:
     def _commit(self, call: Callable[[], object], changed: dict[str, Any]) -> None:
         self._story.begin()
         call()
-        self.topics = {name: one for name, one in (self.topics | changed).items() if one is not None}
+        self.topics = {
+            name: topic_state for name, topic_state in (self.topics | changed).items() if topic_state is not None
+        }
         self._story.done(self.topics)
         if self._durability == "commit":
             self._story.promise()
@@ -226,7 +228,7 @@ def shown(name: str, rows: Rows) -> Rows:
 
 def read(store: kafkalite.Store) -> Topics:
     """All that a store holds; offsets must be dense from 0, unless records are removed."""
-    found: Topics = {}
+    topics: Topics = {}
     for name in store.topics():
         topic = store.topic(name, create=False)
         partitions = []
@@ -235,8 +237,8 @@ def read(store: kafkalite.Store) -> Topics:
             if not name.startswith(COMPACTED) and name != EVENTS:
                 assert [record.offset for record in records] == list(range(len(records))), f"gaps in {name}-{number}"
             partitions.append(shown(name, tuple((record.key, record.value) for record in records)))
-        found[name] = (topic.settings["retention_ms"], tuple(partitions))
-    return found
+        topics[name] = (topic.settings["retention_ms"], tuple(partitions))
+    return topics
 
 
 def count(topics: Topics | None) -> int:
@@ -268,8 +270,8 @@ class Cut(NamedTuple):
     def key(self) -> bytes:
         """The same for cuts that leave the same."""
         digest = hashlib.blake2b(self.image.digest())
-        for one in (self.index, self.leftover):
-            digest.update(b"-" if one is None else b"+" + hashlib.blake2b(one).digest())
+        for content in (self.index, self.leftover):
+            digest.update(b"-" if content is None else b"+" + hashlib.blake2b(content).digest())
         return digest.digest()
 
 
@@ -289,10 +291,10 @@ def record(path: Path, root: Path, tell: Callable[[ScenarioWriter], None], **set
 
 def complete(machine: Machine) -> None:
     """What was recorded is all that was done: a change past `kafkalite.system.disk` would be no part of any cut."""
-    found = Disk()
+    simulated_disk = Disk()
     for change in machine.changes:
-        found.apply(change)
-    assert found.cut(KEPT) == machine.image()
+        simulated_disk.apply(change)
+    assert simulated_disk.cut(KEPT) == machine.image()
 
 
 def cuts(
@@ -301,16 +303,16 @@ def cuts(
     """A cut before the first change, and after each, by every fate."""
     machine = recording.machine
     name = str(resolve(recording.path).file.relative_to(machine.root))
-    found = Disk(recording.before, lies)
+    simulated_disk = Disk(recording.before, lies)
     draw = random.Random(seed)
     for moment in range(len(machine.changes) + 1):
         if moment:
-            found.apply(machine.changes[moment - 1])
+            simulated_disk.apply(machine.changes[moment - 1])
         now = machine.indexes[moment] if moment < len(machine.indexes) else machine.indexes[-1]
         for fate in (*FATES, *(torn(draw.randrange(2**32)) for _ in range(torn_fates))):
-            image = found.cut(fate)
+            image = simulated_disk.cut(fate)
             kind = draw.choice(INDEXES)
-            older = [one for one in machine.indexes[:moment] if one is not None]
+            older = [index_image for index_image in machine.indexes[:moment] if index_image is not None]
             index = index_beside(kind, now, older, draw, is_sealed=is_sealed(image, name))
             leftover = draw.choice((None, draw.randbytes(len(now)), draw.choice((now, *older)))) if now else None
             yield Cut(moment, fate.name, image, index, kind, leftover)
@@ -389,15 +391,15 @@ class RecoveryChecker:
     def _prove(self, scribe: ScenarioWriter, again: Story, allowed: list[Topics | None], story: Story) -> None:
         LEDGER.acknowledged(count(allowed[0]))
         try:
-            found: Topics | None = scribe.open()
+            recovered: Topics | None = scribe.open()
         except StoreNotFoundError:
-            found = None
-        if found not in allowed and not (found == {} and None in allowed):
-            self._count_wrong(found, allowed, story)
-        if found is None:
+            recovered = None
+        if recovered not in allowed and not (recovered == {} and None in allowed):
+            self._count_wrong(recovered, allowed, story)
+        if recovered is None:
             scribe.create()
         else:
-            again.seen(found)
+            again.seen(recovered)
         continue_using(scribe, opens_again=self.judged % 3 == 0)
 
     def _count_wrong(self, found: Topics | None, allowed: list[Topics | None], story: Story) -> None:

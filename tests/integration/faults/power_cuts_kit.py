@@ -121,7 +121,7 @@ def reuse(scribe: ScenarioWriter) -> None:
         for size in sizes:
             scaled = min(size * segment.FIRST_SIZE // SMALL_SEGMENT, 1_000_000)
             scribe.append("t", 0, imitation(scribe.store, "kept", scaled))
-            starts |= {one.number: one.start for one in engine_of(scribe.store).journal.segments.extents()}
+            starts |= {extent.number: extent.start for extent in engine_of(scribe.store).journal.segments.extents()}
         scribe.delete_topic("t")
         scribe.clean()
         scribe.append("kept", 0, b"%d" % len(sizes))

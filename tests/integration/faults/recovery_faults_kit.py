@@ -22,12 +22,12 @@ STRIDE = 7
 def leave_torn_tail(world: World) -> None:
     """A frame of which the last part never reached the disk lies behind the journal's end."""
     positions = engine_of(world.store).index.positions()
-    found = engine_of(world.store).journal.read(positions.tail - 64, 64)
+    frame_bytes = engine_of(world.store).journal.read(positions.tail - 64, 64)
     file, byte = where(world.path, positions.tail)
     world.crash()
     with file.open("r+b") as stream:
         stream.seek(byte)
-        stream.write(b"klframe?" + found)
+        stream.write(b"klframe?" + frame_bytes)
 
 
 def leave_no_index(world: World) -> None:

@@ -171,12 +171,12 @@ class Actor:
 
     def contents(self) -> Contents:
         """All records of all topics."""
-        found: Contents = {}
+        by_partition: Contents = {}
         for name in self.store.topics():
             topic = self.store.topic(name)
             for number in range(topic.partition_count):
-                found[name, number] = [row_of(record) for record in topic.read(number)]
-        return found
+                by_partition[name, number] = [row_of(record) for record in topic.read(number)]
+        return by_partition
 
     def _open(self, **settings: Any) -> None:
         self.store = kafkalite.connect(self._target, **settings)
@@ -209,7 +209,8 @@ class Actor:
     def send(self, name: str, rows: Sequence[dict[str, Any]]) -> Any:
         """How many go into one commit is the producer's affair; where they end up is not."""
         sent = [
-            self.producer.send(name, one["value"], **{k: v for k, v in one.items() if k != "value"}) for one in rows
+            self.producer.send(name, fields["value"], **{k: v for k, v in fields.items() if k != "value"})
+            for fields in rows
         ]
         self.producer.flush()
         return [delivery.result(60) for delivery in sent]
@@ -228,10 +229,10 @@ class Actor:
         return [row_of(record) for record in self._topic(name).read(partition, start=moment)]
 
     def tail(self, name: str, n: int) -> dict[int, list[Row]]:
-        found: dict[int, list[Row]] = {}
+        by_partition: dict[int, list[Row]] = {}
         for record in self._topic(name).tail(n):
-            found.setdefault(record.partition, []).append(row_of(record))
-        return found
+            by_partition.setdefault(record.partition, []).append(row_of(record))
+        return by_partition
 
     def ends(self, name: str) -> Any:
         topic = self._topic(name)

@@ -174,13 +174,13 @@ class FaceMachine(StoreMachine):
         topic, partition, log = self._some(data)
         value, key, stamp, pairs = row
         expected = max(0, len(log) + off_by)
-        given: dict[str, Any] = {"key": key, "partition": partition, "timestamp_ms": stamp, "headers": pairs}
+        fields: dict[str, Any] = {"key": key, "partition": partition, "timestamp_ms": stamp, "headers": pairs}
         if expected == len(log):
-            assert topic.append(value, expected_end_offset=expected, **given).offset == expected
+            assert topic.append(value, expected_end_offset=expected, **fields).offset == expected
             log.append(row)
         else:
             with pytest.raises(OffsetConflictError) as conflict:
-                topic.append(value, expected_end_offset=expected, **given)
+                topic.append(value, expected_end_offset=expected, **fields)
             assert (conflict.value.expected, conflict.value.actual) == (expected, len(log))
 
     @precondition(lambda self: self.topics)
@@ -293,13 +293,13 @@ class FaceMachine(StoreMachine):
         until = None if follow else self._form(data, logs, ["earliest", "latest", "end"])
         starts = offsets_of(start, logs, lambda partition: len(logs[partition]))
         ends = offsets_of(until, logs, lambda partition: len(logs[partition]))
-        wanted = {p: logs[p][starts[p] : ends[p]] for p in starts}
-        count = sum(map(len, wanted.values()))
-        found: dict[int, list[Row]] = {partition: [] for partition in wanted}
+        expected_rows = {p: logs[p][starts[p] : ends[p]] for p in starts}
+        count = sum(map(len, expected_rows.values()))
+        actual_rows: dict[int, list[Row]] = {partition: [] for partition in expected_rows}
         for record in islice(topic.read(start=start, until=until), count + (0 if follow else 1)):
-            assert record.offset == starts[record.partition] + len(found[record.partition])
-            found[record.partition].append(row_of(record))
-        assert found == wanted
+            assert record.offset == starts[record.partition] + len(actual_rows[record.partition])
+            actual_rows[record.partition].append(row_of(record))
+        assert actual_rows == expected_rows
 
     @precondition(lambda self: self.topics)
     @rule(data=st.data())
@@ -308,14 +308,14 @@ class FaceMachine(StoreMachine):
         topic, partition, log = self._some(data)
         start = data.draw(st.integers(0, len(log)))
         until = data.draw(st.integers(0, len(log)))
-        found: list[Row] = []
+        actual_rows: list[Row] = []
         for batch in topic.batches(partition, start=start, until=until):
-            assert list(batch.offsets) == list(range(start + len(found), start + len(found) + len(batch)))
+            assert list(batch.offsets) == list(range(start + len(actual_rows), start + len(actual_rows) + len(batch)))
             assert list(map(row_of, batch)) == list(
                 zip(batch.values, batch.keys, batch.timestamps_ms, batch.headers, strict=True)
             )
-            found += map(row_of, batch)
-        assert found == log[start:until]
+            actual_rows += map(row_of, batch)
+        assert actual_rows == log[start:until]
 
     @precondition(lambda self: self.topics)
     @rule(data=st.data(), beyond=st.integers(1, 5))
@@ -328,11 +328,11 @@ class FaceMachine(StoreMachine):
     @rule(data=st.data(), n=st.integers(0, 8))
     def tail(self, data: st.DataObject, n: int) -> None:
         topic, _, _ = self._some(data)
-        found: dict[int, list[Row]] = {}
+        actual_rows: dict[int, list[Row]] = {}
         for record in topic.tail(n):
-            found.setdefault(record.partition, []).append(row_of(record))
+            actual_rows.setdefault(record.partition, []).append(row_of(record))
         logs = enumerate(self.topics[topic.name].partitions)
-        assert found == {partition: log[-n:] for partition, log in logs if n and log}
+        assert actual_rows == {partition: log[-n:] for partition, log in logs if n and log}
         assert set(topic.beginning_offsets().values()) == {0}
 
     @precondition(lambda self: self.topics)

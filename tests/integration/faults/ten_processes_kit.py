@@ -46,8 +46,11 @@ class Crowd:
     """Keeps ten clients alive, and kills, stops and continues them."""
 
     def __init__(self, kind: type[Client], path: Path, histories: Path, seed: int, pause_s: float) -> None:
-        self._kind, self._path, self._histories = kind, path, histories
-        self._seed, self._pause_s = seed, pause_s
+        self._kind = kind
+        self._path = path
+        self._histories = histories
+        self._seed = seed
+        self._pause_s = pause_s
         self._random = random.Random(seed)
         self._board = Board()
         self._stopped: dict[int, float] = {}

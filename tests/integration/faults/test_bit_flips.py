@@ -1,15 +1,15 @@
 """Every bit flip is harmless, or is detected and located when the record is read.
 
-The journal of `small_store` is damaged one bit at a time, each bit, on a real file:
+Each bit of the journal of `small_store` is flipped in turn, in a real file, in three situations:
 
-    open, no index      the hardest: the end has to be found. Damage in the last flush, which nothing witnesses, may
-                        read as a torn end, and then exactly that commit is missing; anywhere else it is an error
-    sealed, no index    always an error: the seal says where the journal ends
-    index trusted       the batch hit raises, every other record is read
+    open, no index      Recovery must find the journal's end. No later frame confirms the last flush, so damage there
+                        may look like a torn write, and exactly that commit is lost. Other damage is an error.
+    sealed, no index    Damage is always an error, because the seal records where the journal ends.
+    index trusted       Reading the damaged batch raises an error. Every other record is readable.
 
-What no checksum covers, and what is therefore turned without any effect: the padding of up to 7 bytes behind a frame,
-bytes 88 to 96 of a segment's header, what lies behind the last frame of a segment (`uncovered` lists them, and a test
-proves that turning them changes no record), and the slot of the superblock that does not count.
+Some bytes have no checksum, and flipping them has no effect: up to 7 bytes of padding after a frame, bytes 88 to 96 of
+a segment's header, and everything after a segment's last frame. `uncovered` lists them, and a test verifies that they
+affect no record. The same holds for the inactive slot of the superblock.
 """
 
 import itertools
@@ -39,8 +39,8 @@ PLACE = r"segment \d+|byte \d+|0x[0-9a-f]+|superblock|offset"
 
 @pytest.fixture(params=LAYOUTS)
 def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    found: Path = tmp_path / request.param
-    return found
+    store_path: Path = tmp_path / request.param
+    return store_path
 
 
 Span = tuple[Path, int, int]
@@ -49,8 +49,11 @@ Span = tuple[Path, int, int]
 
 def covered(path: Path) -> list[Span]:
     """The headers and frames of the journal, without what no checksum covers."""
-    spans = [(extent, 0, segment.LINK_AT) for extent in (one.number for one in extents_of(path))]
-    frames = [(one.position >> 32, one.position & 0xFFFFFFFF, _size(one)) for one in frames_of(path)]
+    spans = [(extent, 0, segment.LINK_AT) for extent in (extent.number for extent in extents_of(path))]
+    frames = [
+        (stored_frame.position >> 32, stored_frame.position & 0xFFFFFFFF, _size(stored_frame))
+        for stored_frame in frames_of(path)
+    ]
     return [(*where(path, number << 32 | at), size) for number, at, size in [*spans, *frames]]
 
 
@@ -63,9 +66,12 @@ def uncovered(path: Path) -> list[Span]:
     spans = []
     for extent in extents_of(path):
         first = extent.number << 32
-        own = [one for one in frames_of(path) if one.position >> 32 == extent.number]
+        own = [stored_frame for stored_frame in frames_of(path) if stored_frame.position >> 32 == extent.number]
         spans.append((*where(path, first | segment.LINK_AT), segment.HEADER_SIZE - segment.LINK_AT))
-        spans += [(*where(path, one.position + _size(one)), -one.length % 8) for one in own]
+        spans += [
+            (*where(path, stored_frame.position + _size(stored_frame)), -stored_frame.length % 8)
+            for stored_frame in own
+        ]
         end = own[-1].end & segment.BYTE_MASK
         spans.append((*where(path, first | end), extent.size - end))
     return spans
@@ -171,10 +177,10 @@ def test_a_bit_that_no_checksum_covers_changes_no_record(path: Path, killed: boo
         assert derive(path) == truth.answer
         count(f"derive {path.name} {killed}", file, at, "bit flip, uncovered", damage.SECTOR)
     journal = journal_of(path)
-    ends = [(one.position, one.end) for one in frames_of(path)]
+    ends = [(stored_frame.position, stored_frame.end) for stored_frame in frames_of(path)]
     for _ in flip_each(uncovered(path)[-1:], every_bit):
         assert list(journal.search(truth.tails[-1])) == []
-    assert [(one.position, one.end) for one in frames_of(path)] == ends
+    assert [(stored_frame.position, stored_frame.end) for stored_frame in frames_of(path)] == ends
     journal.close()
     check_end_to_end(truth)
 
@@ -195,10 +201,10 @@ def test_bit_flip_in_an_indexed_batch(path: Path) -> None:
     """The batch hit raises when it is read; what lies before and behind it is read. Every bit in a directory."""
     truth = small_store.make(path)
     with kafkalite.connect(path) as store:
-        for found in frames_of(path):
-            if found.log_id in LOGS:
-                name, number = LOGS[found.log_id]
-                flip_batch(store.topic(name, create=False), number, found, path)
+        for stored_frame in frames_of(path):
+            if stored_frame.log_id in LOGS:
+                name, number = LOGS[stored_frame.log_id]
+                flip_batch(store.topic(name, create=False), number, stored_frame, path)
         assert small_store.contents(store) == truth.answer
         assert store.check().ok
 
@@ -207,7 +213,7 @@ def flip_batch(topic: "kafkalite.Topic[bytes | None, bytes | None]", partition: 
     """Turn each bit of a frame while the log is read from the frame's first offset on."""
     base = int.from_bytes(found.batch[:8])
     end = base + int.from_bytes(found.batch[23:27]) + 1
-    rest = [one.value for one in topic.read(partition, start=end)]
+    rest = [record.value for record in topic.read(partition, start=end)]
     assert len([*topic.read(partition, start=base)]) == end - base + len(rest)
     file, start = where(path, found.position)
     for _, at, _ in flip_each([(file, start, _size(found))], every_bit if path.is_dir() else one_bit):
@@ -215,8 +221,10 @@ def flip_batch(topic: "kafkalite.Topic[bytes | None, bytes | None]", partition: 
         with pytest.raises(CorruptRecordError, match=NAMED):
             next(topic.read(partition, start=base))
         if at % 16 == 0:
-            assert [one.value for one in topic.read(partition, start=end)] == rest
-            before = itertools.takewhile(lambda one: one.offset < base, topic.read(partition, until={partition: base}))
+            assert [record.value for record in topic.read(partition, start=end)] == rest
+            before = itertools.takewhile(
+                lambda record: record.offset < base, topic.read(partition, until={partition: base})
+            )
             assert len(list(before)) == base
 
 
@@ -253,10 +261,10 @@ def test_every_bit_of_the_superblock(path: Path, kind: str) -> None:
         bits = every_bit if path.is_dir() else one_bit  # the bytes are the same
         for _, at, _ in flip_each([(file, 0, slots * superblock.SLOT_SIZE)], bits):
             count(f"superblock {kind} {path.name}", file, at, "bit flip", unit=64)
-            found = superblock.read(stream.fileno(), "s")
-            assert found is not None
-            if found not in answers:
-                answers[found] = derive(path)
+            state = superblock.read(stream.fileno(), "s")
+            assert state is not None
+            if state not in answers:
+                answers[state] = derive(path)
     assert set(map(repr, answers.values())) == {repr(truth.answer)}
     assert len(answers) == 2
     check_end_to_end(truth)
@@ -322,15 +330,15 @@ def test_canary_without_checksums(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     right = frame.decode
 
     def blind(data: bytes, at: int, position: int) -> Frame | None:
-        found = right(data, at, position)
-        if found is None and data[at : at + 4] == frame.MAGIC:
+        decoded = right(data, at, position)
+        if decoded is None and data[at : at + 4] == frame.MAGIC:
             _, kind, flags, _, log_id, length, durable, previous = frame.HEAD.unpack_from(data, at)
             body = at + frame.HEADER_SIZE
             chain = frame.CHAIN.unpack_from(data, body - 8)[0]
-            found = Frame(
+            decoded = Frame(
                 position, kind, flags, log_id, length, durable, previous, chain, bytes(data[body : body + length])
             )
-        return found
+        return decoded
 
     monkeypatch.setattr(frame, "decode", blind)
     with LEDGER.isolated() as mine, pytest.raises((kafkalite.KafkaliteError, pytest.fail.Exception)):

@@ -1,7 +1,7 @@
 """Canaries: a bug is injected on purpose, and the corresponding fault test must detect it.
 
-Each breakage is one that a careless change could make. It runs through the very sweep that the class runs, its figures
-kept apart from the run's; a sweep that passes over a broken store would be worth nothing.
+Each bug is one that a careless change could introduce. It goes through the same sweep as the real fault test, but its
+statistics are kept separate from those of the test run.
 """
 
 import itertools
@@ -146,12 +146,12 @@ def follow_no_chain(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def unchained(self: Journal, start: int, previous: int, end: int | None = None) -> Any:
         at = start
-        for found in self.search(start):
-            if found.position != at:
+        for candidate in self.search(start):
+            if candidate.position != at:
                 return
-            yield found
-            at = found.end
-            if found.kind == frame.END:
+            yield candidate
+            at = candidate.end
+            if candidate.kind == frame.END:
                 return
 
     monkeypatch.setattr(Journal, "frames", unchained)
@@ -191,9 +191,9 @@ def name_of(value: object) -> str | None:
 
 def noticed(sweep: Callable[[], object]) -> str:
     """What a sweep over a broken store says; it must not be silent."""
-    with LEDGER.isolated(), pytest.raises((AssertionError, KafkaliteError, OSError)) as found:
+    with LEDGER.isolated(), pytest.raises((AssertionError, KafkaliteError, OSError)) as raised:
         sweep()
-    return str(found.value)
+    return str(raised.value)
 
 
 @pytest.mark.parametrize(("breakage", "work", "durability", "kind"), BY_CRASHES, ids=name_of)
@@ -201,7 +201,7 @@ def test_crash_tests_detect_the_injected_bug(
     breakage: Break, work: str, durability: str, kind: Any, scratch: Path, tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(scratch, "directory", durability, tasks)
-    (chosen,) = [one for one in WORKS if one.name == work]
+    (chosen,) = [candidate for candidate in WORKS if candidate.name == work]
     with monkeypatch.context() as broken:
         breakage(broken)
         said = noticed(lambda: (world.open(), sweep_steps(world, chosen, kind, work)))
@@ -214,7 +214,7 @@ def test_error_tests_detect_the_injected_bug(
     breakage: Break, work: str, durability: str, kind: Any, scratch: Path, tasks: Tasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(scratch, "directory", durability, tasks)
-    (chosen,) = [one for one in WORKS if one.name == work]
+    (chosen,) = [candidate for candidate in WORKS if candidate.name == work]
     world.open()
     with monkeypatch.context() as broken:
         breakage(broken)

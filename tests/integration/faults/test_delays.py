@@ -39,7 +39,7 @@ def test_each_acknowledged_record_is_either_scheduled_or_delivered(seed: int) ->
                 LEDGER.fault("delayed delivery", moment, fate.name)
                 with Machine(place, disk.cut(fate), boot=1), kafkalite.connect(place / path.name) as store:
                     topic = store.topic("t", value=str, partitions=2)
-                    found = sorted(int(one.value[0]) for one in [*topic.read(), *topic.scheduled()])
+                    numbers = sorted(int(record.value[0]) for record in [*topic.read(), *topic.scheduled()])
                     promised = sum(at <= moment for at in acknowledged)
-                    assert found in (list(range(promised)), list(range(promised + 1))), (moment, fate.name)
+                    assert numbers in (list(range(promised)), list(range(promised + 1))), (moment, fate.name)
                     assert store.check().ok

@@ -1,9 +1,9 @@
 """A full disk under the index and the journal, at many fill levels; a file truncated before it is read.
 
-A small tmpfs is mounted in a child process, in mounts of its own. For each number of bytes that are left free, a store
-that is open appends until it is refused, and a store that is closed is opened;
-batches are merged, and a key is deleted: an error that says so, or an answer;
-what was acknowledged is there, and once there is space the store goes on. No level may end the process.
+A child process mounts a small tmpfs in its own mount namespace. For each amount of free space, an open store appends
+until it is refused, a closed store is opened, batches are merged, and a key is deleted. Each operation must succeed or
+report the full disk. Acknowledged records must survive, the store must work again once there is space, and the process
+must never crash.
 """
 
 from pathlib import Path

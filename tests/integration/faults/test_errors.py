@@ -1,8 +1,8 @@
 """A system call fails at each step of each operation, once or permanently.
 
-The caller is told by an error that says what happened; what was acknowledged stays; as soon as the fault is lifted the
-same engine works again, and what it then acknowledges rests on bytes that were written again after a failed flush. The
-store is proved as the engine sees it and once more as the next opener does.
+The caller gets an error that says what happened, and acknowledged records survive. Once the fault is removed, the same
+engine works again. After a failed flush, it rewrites the affected bytes before it acknowledges anything that depends
+on them. The store is verified through that engine, and again after reopening.
 """
 
 import contextlib
@@ -66,11 +66,11 @@ def test_an_error_at_every_step(work: Work, durability: str, layout: str, scratc
 
 def open_files() -> list[str]:
     """What this process has open: an error must not leave a descriptor behind."""
-    found = []
+    targets = []
     for fd in list(Path("/proc/self/fd").iterdir()):
         with contextlib.suppress(FileNotFoundError):  # the one by which the folder is listed
-            found.append(str(fd.readlink()))
-    return found
+            targets.append(str(fd.readlink()))
+    return targets
 
 
 @each_layout

@@ -1,8 +1,8 @@
-"""Groups under faults: a crash at each step of what members do, all members dead, a power cut; many groups and members.
+"""Groups under faults: a crash at each step of a member, all members dead, a power cut; many groups and members.
 
-A crash leaves the shared page and the members' files as they were at that step: what the dying process would still have
-written there is taken back. With a *witness*, a process that has the store open all the while, the page outlives the
-crash; without one it is made anew.
+A simulated crash leaves the shared page and the member files as they were at that step: any later writes of the dying
+process are undone. A *witness* is a process that keeps the store open throughout. With one, the shared page survives
+the crash. Without one, it is recreated.
 """
 
 import gc
@@ -39,7 +39,8 @@ class Crash:
     """While it lasts, the n-th step of this thread ends the process, as far as disk and shared memory are concerned."""
 
     def __init__(self, at: int, path: Path) -> None:
-        self._at, self._path = at, path
+        self._at = at
+        self._path = path
         self._thread = threading.get_ident()
         self._count = 0
         self.struck: str | None = None
@@ -105,8 +106,8 @@ def child() -> Iterator[Callable[..., Child]]:
         return children[-1]
 
     yield start
-    for one in children:
-        one.kill()
+    for process in children:
+        process.kill()
 
 
 def forget(store: kafkalite.Store, crash: Crash) -> None:
@@ -114,7 +115,7 @@ def forget(store: kafkalite.Store, crash: Crash) -> None:
     known = heartbeat_service(engine_of(store))
     abandon(store)
     known._members.clear()
-    for group in [one for one in gc.get_objects() if issubclass(type(one), kafkalite.ConsumerGroup)]:
+    for group in [instance for instance in gc.get_objects() if issubclass(type(instance), kafkalite.ConsumerGroup)]:
         if engine_of(group._store) is engine_of(store):
             group._member = None
     if crash.struck:
@@ -160,13 +161,14 @@ def all_is_well(path: Path, partitions: int) -> None:
             lambda: group.poll(timeout=0, max_records=1) is None or len(group.assignment) == partitions,
             "all partitions move",
         )
-        found = [(record.partition, record.offset) for record in group.records(until="end", timeout=PATIENCE_S)]
+        positions = [(record.partition, record.offset) for record in group.records(until="end", timeout=PATIENCE_S)]
         firsts = {
-            number: next((offset for one, offset in found if one == number), COUNT) for number in range(partitions)
+            number: next((offset for partition, offset in positions if partition == number), COUNT)
+            for number in range(partitions)
         }
-        assert found == sorted(found) or partitions > 1
+        assert positions == sorted(positions) or partitions > 1
         assert all(first <= CONFIRMED + 1 for first in firsts.values()), firsts
-        assert len(found) == sum(COUNT - first for first in firsts.values())
+        assert len(positions) == sum(COUNT - first for first in firsts.values())
         assert store.check().ok
 
 
@@ -311,8 +313,8 @@ def test_a_hundred_members_of_one_group(tmp_path: Path) -> None:
         assert len(everybody) == 100
         assert sorted(itertools.chain(*everybody.values())) == [TopicPartition("t", number) for number in range(120)]
         assert {len(owned) for owned in everybody.values()} == {1, 2}
-        found = [record for member in members for record in member.records(until="end", timeout=PATIENCE_S)]
-        assert len(found) == 600
+        records = [record for member in members for record in member.records(until="end", timeout=PATIENCE_S)]
+        assert len(records) == 600
         for member in members:
             member.close()
         assert member_files(store) == 0

@@ -17,7 +17,8 @@ from tests.kit.ledger import LEDGER
 from tests.kit.serial import MAX_PROBLEMS, Verdict, judge
 
 FAULT_CLASS: Final = "concurrency"
-L, M = "t/0", "t/1"
+L = "t/0"
+M = "t/1"
 
 Logs = Mapping[str, Sequence[Name]]
 
@@ -33,7 +34,7 @@ def read(began: int, ended: int, *, client: int = 2, **named: Any) -> Read:
 
 
 def names(*writes: Write) -> list[Name]:
-    return [name for one in writes for name in one.names()]
+    return [name for operation in writes for name in operation.names()]
 
 
 A = write(1, 10, 20, (L, 0, 1))
@@ -50,7 +51,7 @@ def found(final: Logs, operations: Sequence[Write | Read], kind: str, words: str
         LEDGER.fault("history", words, kind)
         verdict = judge(final, operations)
     assert verdict.counts[kind] >= 1, str(verdict)
-    assert any(one.startswith(kind) and words in one for one in verdict.problems), str(verdict)
+    assert any(problem.startswith(kind) and words in problem for problem in verdict.problems), str(verdict)
     assert not verdict.ok
 
 
@@ -92,8 +93,8 @@ def test_unacknowledged_write_may_appear_late() -> None:
 
 
 def test_concurrent_writes_may_have_any_order() -> None:
-    one, other = write(1, 10, 30, (L, 1, 2)), write(2, 20, 40, (L, 0, 1))
-    sound({L: [*names(other), *names(one)]}, [one, other])
+    first, other = write(1, 10, 30, (L, 1, 2)), write(2, 20, 40, (L, 0, 1))
+    sound({L: [*names(other), *names(first)]}, [first, other])
 
 
 def test_read_during_a_commit_may_see_it_or_not() -> None:
@@ -156,10 +157,12 @@ def test_canary_a_commit_with_another_in_the_middle() -> None:
 
 
 def test_canary_two_commits_in_different_orders_in_two_logs() -> None:
-    one = write(1, 10, 40, (L, 0, 1), (M, 1, 2))
+    first = write(1, 10, 40, (L, 0, 1), (M, 1, 2))
     other = write(2, 10, 40, (L, 1, 2), (M, 0, 1))
     final = {L: [(1, 1, 0), (1, 2, 0)], M: [(1, 2, 1), (1, 1, 1)]}
-    found(final, [one, other], "wrong", "no order of commits that agrees with all logs, at t/0 offset 0, t/1 offset 0")
+    found(
+        final, [first, other], "wrong", "no order of commits that agrees with all logs, at t/0 offset 0, t/1 offset 0"
+    )
 
 
 def test_canary_a_commit_seen_in_one_log_and_not_in_the_other_at_one_moment() -> None:
@@ -178,7 +181,7 @@ def test_canary_half_of_a_commit_in_one_log() -> None:
 def test_canary_a_missing_predecessor_of_a_visible_commit() -> None:
     """Through a log that the two reads do not share: A, then B in two logs, then C in the second."""
     reads = [read(61, 62, seen={M: (2, names(C))}), read(63, 64, ends={L: 0})]
-    unacknowledged = [replace(one, outcome="unknown", ended=NEVER) for one in WRITES]
+    unacknowledged = [replace(operation, outcome="unknown", ended=NEVER) for operation in WRITES]
     found(SOUND, [*unacknowledged, *reads], "wrong", "t/0 ends at 0, after somebody was told of 3")
 
 
@@ -300,12 +303,12 @@ def test_recorded_history_is_loaded(tmp_path: Path) -> None:
         recorder.annotate("fault", step="write")
         recorder.writes(1)
         recorder.reads()
-    one, seen, refused, unknown, note, cut_short = load(path)
-    assert isinstance(one, Write)
-    assert one == Write(7, 1, 2, one.began, one.ended, True, "acknowledged", [(L, 5, 7)], (L, 5))
+    written, seen, refused, unknown, note, cut_short = load(path)
+    assert isinstance(written, Write)
+    assert written == Write(7, 1, 2, written.began, written.ended, True, "acknowledged", [(L, 5, 7)], (L, 5))
     assert isinstance(seen, Read)
     assert seen == Read(7, 2, seen.began, seen.ended, {L: (5, [(7, 1, 0), (7, 1, 1)])}, {L: 7}, "r")
-    assert one.began <= seen.began <= one.ended <= seen.ended
+    assert written.began <= seen.began <= written.ended <= seen.ended
     assert isinstance(refused, Write)
     assert refused == Write(7, 3, 1, refused.began, refused.ended, True, "refused", [], (L, 5), 7)
     assert isinstance(unknown, Write)

@@ -1,8 +1,7 @@
 """Hostile input to decoders and files raises a kafkalite error, in bounded memory and time.
 
-Arbitrary bytes, valid bytes with some changed, claims of absurd lengths and counts, nesting without end, and compressed
-payloads that say they are, or are, far larger than they look. The examples are the same in each run; the soak tier
-tries new ones.
+The inputs are arbitrary bytes, mutated valid bytes, absurd lengths and counts, unbounded nesting, and compressed
+payloads whose declared or actual size is huge. The examples are the same in each run; the soak tier tries new ones.
 """
 
 import itertools
@@ -147,8 +146,8 @@ def test_hostile_files(tmp_path: Path, name: str) -> None:
 
     def use() -> str:
         with kafkalite.connect(path) as store:
-            found = small_store.contents(store)
-            return "right" if found == truth.answer else f"wrong: {found}"
+            actual = small_store.contents(store)
+            return "right" if actual == truth.answer else f"wrong: {actual}"
 
     cases = itertools.product(small_store.files_of(path), enumerate([*SEEDS, bytes(5000), b"\xff" * 9000]))
     with ForkedChild(use) as apart:
@@ -204,10 +203,10 @@ def test_rows_of_the_index_that_are_absurd(tmp_path: Path) -> None:
 
 def read_first(store: kafkalite.Store) -> str:
     try:
-        found = next(store.topic("plain", create=False).read(0), None)
+        record = next(store.topic("plain", create=False).read(0), None)
     except KafkaliteError as error:
         return type(error).__name__
-    return "nothing" if found is None else f"offset {found.offset}"
+    return "nothing" if record is None else f"offset {record.offset}"
 
 
 # Canaries

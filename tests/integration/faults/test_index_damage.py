@@ -1,8 +1,8 @@
 """Random index corruption gives correct results or a rebuild, and never crashes the process.
 
-The index is derived, so there is nothing to lose in it; but LMDB has no checksums, and follows page numbers wherever
-they lead. Each damage is done to a closed store, in a forked child that then opens it, reads all of it, appends and
-checks: an answer may be an error, a wrong one may not be, and no damage may end the process.
+The index is derived from the journal, so no data can be lost in it. But LMDB has no checksums, and follows any page
+number. Each case corrupts a closed store. A forked child then opens it, reads all of it, appends and checks it. An
+error is acceptable, but a wrong result or a crash is not.
 """
 
 import random
@@ -45,15 +45,15 @@ def zeroed(index: Path, choose: random.Random) -> None:
 
 def swapped(index: Path, choose: random.Random) -> None:
     """Two pages change places."""
-    one, other = (page * PAGE for page in choose.sample(range(index.stat().st_size // PAGE), 2))
+    first, other = (page * PAGE for page in choose.sample(range(index.stat().st_size // PAGE), 2))
     data = index.read_bytes()
-    damage.overwrite(index, one, data[other : other + PAGE])
-    damage.overwrite(index, other, data[one : one + PAGE])
+    damage.overwrite(index, first, data[other : other + PAGE])
+    damage.overwrite(index, other, data[first : first + PAGE])
 
 
 def duplicated(index: Path, choose: random.Random) -> None:
-    one, other = (page * PAGE for page in choose.sample(range(index.stat().st_size // PAGE), 2))
-    damage.duplicate_block(index, one, other, PAGE)
+    source, other = (page * PAGE for page in choose.sample(range(index.stat().st_size // PAGE), 2))
+    damage.duplicate_block(index, source, other, PAGE)
 
 
 def truncated(index: Path, choose: random.Random) -> None:
@@ -65,16 +65,16 @@ HARMS: tuple[Harm, ...] = (flipped, flipped, garbage, garbage, zeroed, swapped, 
 
 @pytest.fixture(params=LAYOUTS)
 def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    found: Path = tmp_path / request.param
-    return found
+    store_path: Path = tmp_path / request.param
+    return store_path
 
 
 def use(truth: Truth) -> str:
     """Open a store, read all of it, append, check: "right", or what is wrong."""
     with kafkalite.connect(truth.path, create=False) as store:
-        found = small_store.contents(store)
-        if found != truth.answer:
-            return f"wrong: {found}"
+        actual = small_store.contents(store)
+        if actual != truth.answer:
+            return f"wrong: {actual}"
         if store.topic("plain").append(b"more", partition=1).offset != len(truth.answer[17]):
             return "wrong: an offset was given out twice"
         report = store.check()

@@ -1,11 +1,11 @@
 """Duplicated, misdirected, zeroed and torn blocks of 512 bytes and 4 KiB, in both layouts.
 
-Every pair of blocks of the journal is tried, without the index, where the end has to be found, and where a seal names
-it; some of them with the index, from end to end. A frame's chain covers its position, so a whole valid frame in another
-place is no frame; what reads as zeros is told from the end of the journal by the frames behind it, which bear witness.
+Every pair of journal blocks is tried without the index, both in an unsealed store, where recovery must find the end,
+and in a sealed one. Some pairs are also tried end to end, with the index. A frame's checksum chain covers its position,
+so a valid frame is invalid anywhere else. Zeroed blocks are distinguished from the journal's end by the later frames.
 
-The rules are those of `test_bit_flips`: an error, the whole answer (only bytes that nothing covers were hit), or, of a
-store that was not closed, all but the last commits, when no frame is left that bears witness of their flush.
+The allowed results are those of `test_bit_flips`: an error, or all records if only bytes without a checksum were hit.
+A store that was not closed may also lose its last commits, if no remaining frame confirms that they were flushed.
 """
 
 from collections.abc import Callable, Iterator
@@ -34,8 +34,8 @@ Harm = tuple[str, Callable[[], Damage], list[int]]
 
 @pytest.fixture(params=LAYOUTS)
 def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    found: Path = tmp_path / request.param
-    return found
+    store_path: Path = tmp_path / request.param
+    return store_path
 
 
 def harms(file: Path, unit: int, start: int) -> Iterator[Harm]:
@@ -61,14 +61,14 @@ def harms(file: Path, unit: int, start: int) -> Iterator[Harm]:
 def outcome(truth: Truth, *, may_lose_from: int) -> str:
     """ "error", "whole", or "torn end" when what is missing was committed in the last flush."""
     try:
-        found = derive(truth.path)
+        derived = derive(truth.path)
     except KafkaliteError:
         return "error"
-    if found == truth.answer:
+    if derived == truth.answer:
         return "whole"
-    if found in truth.answers[may_lose_from:]:
+    if derived in truth.answers[may_lose_from:]:
         return "torn end"
-    LEDGER.lost(max(0, truth.record_count - sum(map(len, found.values()))))
+    LEDGER.lost(max(0, truth.record_count - sum(map(len, derived.values()))))
     LEDGER.wrong(1)
     return "wrong"
 
@@ -106,8 +106,8 @@ def witnessed(truth: Truth) -> int:
     durable = 0
     for position in LASTING[truth.path]:
         file, byte = place_of(truth, position)
-        found = frame.decode(file.read_bytes(), byte, position)
-        durable = max(durable, found.durable if found else 0)
+        decoded = frame.decode(file.read_bytes(), byte, position)
+        durable = max(durable, decoded.durable if decoded else 0)
     return next(number for number, tail in enumerate(truth.tails) if tail >= durable)
 
 
@@ -132,7 +132,7 @@ def _note_frames(monkeypatch: pytest.MonkeyPatch) -> None:
     def noting(path: Path, **settings: Any) -> Truth:
         truth = make(path, **settings)
         STARTS[path] = {extent.number: extent.start for extent in extents_of(path)}
-        LASTING[path] = [one.position for one in frames_of(path)]
+        LASTING[path] = [stored_frame.position for stored_frame in frames_of(path)]
         return truth
 
     monkeypatch.setattr(small_store, "make", noting)
@@ -170,17 +170,19 @@ def read_around(store: kafkalite.Store, truth: Truth, file: Path, before: bytes)
     now = file.read_bytes()
     for position in LASTING[truth.path]:
         own, byte = place_of(truth, position)
-        found = frame.decode(before, byte, position) if own == file else None
-        if found is None or found.log_id not in LOGS:
+        decoded = frame.decode(before, byte, position) if own == file else None
+        if decoded is None or decoded.log_id not in LOGS:
             continue
-        name, number = LOGS[found.log_id]
-        base = int.from_bytes(found.batch[:8])
-        size = frame.HEADER_SIZE + found.length
+        name, number = LOGS[decoded.log_id]
+        base = int.from_bytes(decoded.batch[:8])
+        size = frame.HEADER_SIZE + decoded.length
         topic = store.topic(name, create=False)
         is_hit = now[byte : byte + size] != before[byte : byte + size]
         with pytest.raises(CorruptRecordError) if is_hit else nullcontext():
-            one = next(topic.read(number, start=base))
-            assert (one.offset, one.timestamp_ms, one.key, one.value, one.headers) == truth.answer[found.log_id][base]
+            record = next(topic.read(number, start=base))
+            assert (record.offset, record.timestamp_ms, record.key, record.value, record.headers) == truth.answer[
+                decoded.log_id
+            ][base]
 
 
 # The superblock, and the whole single file, from end to end
@@ -215,11 +217,11 @@ def use(truth: Truth) -> str:
                 return f"wrong: log {log_id} has another end"
             for row in rows:
                 try:
-                    one = next(store.topic(name, create=False).read(number, start=row[0]))
+                    record = next(store.topic(name, create=False).read(number, start=row[0]))
                 except CorruptRecordError:
                     continue
-                if (one.offset, one.timestamp_ms, one.key, one.value, one.headers) != row:
-                    return f"wrong: {one}"
+                if (record.offset, record.timestamp_ms, record.key, record.value, record.headers) != row:
+                    return f"wrong: {record}"
     return "right"
 
 

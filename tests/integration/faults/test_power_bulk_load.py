@@ -1,8 +1,7 @@
 """The power is cut at every write while a producer loads a month of flights; recovery must be correct.
 
-The segments have their real sizes.
-What a recovered store may hold is told by the whole run's journal: what there was after some commit of it, in all
-partitions; and not less than what had been acknowledged when the power went.
+The segments have their real sizes. The journal of the complete run is the reference: in all partitions, a recovered
+store must match the state after one of its commits, and include everything acknowledged before the power failed.
 """
 
 import random
@@ -26,7 +25,10 @@ from tests.unit.storage.kit import abandon, abandon_at, frames_of
 
 FAULT_CLASS = "power cuts"
 OPERATION = "bulk load"
-STORE_NAME, TOPIC, PARTITIONS, CHUNK = "flights.klite", "flights", 8, 3000
+STORE_NAME = "flights.klite"
+TOPIC = "flights"
+PARTITIONS = 8
+CHUNK = 3000
 
 
 class Run(NamedTuple):
@@ -86,10 +88,10 @@ def states_of(path: Path) -> list[list[int]]:
     """Records in each partition after every commit, from the undamaged journal."""
     counts = [0] * PARTITIONS
     states = [list(counts)]
-    for found in frames_of(path):
-        if found.log_id >= 16:
-            counts[found.log_id - 16] += parse(found.batch).count
-            if found.is_commit:
+    for stored_frame in frames_of(path):
+        if stored_frame.log_id >= 16:
+            counts[stored_frame.log_id - 16] += parse(stored_frame.batch).count
+            if stored_frame.is_commit:
                 states.append(list(counts))
     return states
 
@@ -101,7 +103,7 @@ def cuts(run: Run, seed: int, torn_fates: int) -> Iterator[Cut]:
         if moment:
             disk.apply(machine.changes[moment - 1])
         now = machine.indexes[min(moment, len(machine.indexes) - 1)]
-        older = [one for one in machine.indexes[:moment] if one is not None]
+        older = [index_image for index_image in machine.indexes[:moment] if index_image is not None]
         for fate in (LOST, KEPT, *(torn(draw.randrange(2**32)) for _ in range(torn_fates))):
             image = disk.cut(fate)
             kind = draw.choice(INDEXES)
@@ -121,9 +123,9 @@ def verify_store(run: Run, cut: Cut, place: Path) -> None:
             with kafkalite.connect(path) as store:
                 assert promised == [] or TOPIC in store.topics()
                 topic = store.topic(TOPIC, partitions=PARTITIONS)
-                found = values_of(topic)
-                compare(run, promised, found)
-                assert topic.append(b"on", partition=0).offset == len(found[0])
+                recovered = values_of(topic)
+                compare(run, promised, recovered)
+                assert topic.append(b"on", partition=0).offset == len(recovered[0])
                 report = store.check()
                 assert report.ok, str(report)
         except (kafkalite.KafkaliteError, AssertionError) as error:
@@ -135,19 +137,19 @@ def verify_store(run: Run, cut: Cut, place: Path) -> None:
 
 def values_of(topic: kafkalite.Topic[bytes, bytes | None]) -> list[list[bytes | None]]:
     """By partition; offsets have to be dense."""
-    found = []
+    partitions = []
     for number in range(PARTITIONS):
         batches = list(topic.batches(number))
         offsets = [offset for batch in batches for offset in batch.offsets]
         assert offsets == list(range(len(offsets)))
-        found.append([value for batch in batches for value in batch.values])
-    return found
+        partitions.append([value for batch in batches for value in batch.values])
+    return partitions
 
 
 def compare(run: Run, promised: list[int], found: list[list[bytes | None]]) -> None:
     """Whole commits, all that was acknowledged, the right bytes."""
     counts = [len(values) for values in found]
-    lacking = sum(max(0, wanted - has) for wanted, has in zip(promised, counts, strict=False))
+    lacking = sum(max(0, promised_count - has) for promised_count, has in zip(promised, counts, strict=False))
     LEDGER.lost(lacking)
     assert lacking == 0, f"{counts} where {promised} were acknowledged"
     if counts not in run.states:
@@ -181,7 +183,7 @@ def test_canary_a_disk_that_lies_during_the_ingestion(workshop: Path) -> None:
     run = recorded(workshop / "machine", list(read_flights(limit=6_000).rows))
     changes = run.machine.changes
     made = run.promises[1][0]
-    disk = Disk(lies=lambda change: any(change is one for one in changes[made:]))
+    disk = Disk(lies=lambda change: any(change is later_change for later_change in changes[made:]))
     for change in changes:
         disk.apply(change)
     cut = Cut(len(changes), LOST.name, disk.cut(LOST), None, "absent", None)

@@ -1,8 +1,9 @@
 """The power is cut after every change that a store makes to its disk, and again during recovery.
 
-Each story is told in both layouts and at each durability; each of its moments is cut by several fates, with an index
-beside it that is absent, stale, as at the cut, mixed of several moments, or garbage. What is promised must be there,
-nothing may be torn, and the store goes on. Then the machinery itself is broken on purpose: every canary must be seen.
+Each scenario runs in both layouts and at each durability level. Each crash point is tried with several outcomes for the
+unflushed writes, and with an index that is absent, stale, current, mixed from several points in time, or garbage.
+Durable commits must survive, no commit may be torn, and the store must remain usable. Finally, canaries inject bugs on
+purpose, and each one must be detected.
 """
 
 import random
@@ -66,13 +67,14 @@ def test_power_cut_after_any_change_keeps_acknowledged_records(
 
 @pytest.mark.parametrize(("layout", "durability"), KINDS)
 def test_a_power_cut_after_a_purge_brings_nothing_back(workshop: Path, layout: str, durability: str) -> None:
-    found, was_there = Disk(), False
+    simulated_disk = Disk()
+    was_there = False
     for change in told("purge", layout, durability, workshop).machine.changes:
-        found.apply(change)
-        was_there = was_there or any(b"GONE" in data for _, data in found.cut(KEPT).files.values())
+        simulated_disk.apply(change)
+        was_there = was_there or any(b"GONE" in data for _, data in simulated_disk.cut(KEPT).files.values())
     assert was_there
     for fate in (*outage.FATES, *map(torn, range(20))):
-        assert [name for name, (_, data) in found.cut(fate).files.items() if b"GONE" in data] == []
+        assert [name for name, (_, data) in simulated_disk.cut(fate).files.items() if b"GONE" in data] == []
 
 
 @pytest.mark.full
@@ -91,15 +93,16 @@ def test_creation_restarts_after_a_power_cut(workshop: Path, layout: str) -> Non
     recording = told("durability", layout, "commit", workshop)
     made = recording.story.moment_of(1)
     judge = RecoveryChecker(f"creation {layout}", workshop / "place")
-    found = cuts(recording, seed_of(layout, "creation"), torn_fates=24)
-    judge.judge_all(recording, (cut for cut in found if cut.moment <= made))
+    all_cuts = cuts(recording, seed_of(layout, "creation"), torn_fates=24)
+    judge.judge_all(recording, (cut for cut in all_cuts if cut.moment <= made))
     assert judge.complaints == []
     assert judge.judged >= 60
 
 
 # Threads, whose commits share flushes
 
-THREADS, EACH = 4, 10
+THREADS = 4
+EACH = 10
 
 
 @pytest.mark.full
@@ -121,14 +124,14 @@ def test_commit_that_shared_a_flush_survives(workshop: Path, monkeypatch: pytest
             acknowledged = list(pool.map(append, range(THREADS)))
     shared = sum(change.kind == "flush" and change.size > 0 for change in machine.changes)
     assert shared > 0, "no commit came during a flush"
-    found = Disk()
+    simulated_disk = Disk()
     for moment, change in enumerate(machine.changes, 1):
-        found.apply(change)
+        simulated_disk.apply(change)
         for fate in (LOST, torn(moment)):
             if moment >= made:
                 promised = [sum(at <= moment for at in mine) for mine in acknowledged]
                 LEDGER.fault(f"shared flushes {layout}", moment, fate.name)
-                assert_acknowledged_survive(promised, found.cut(fate), workshop / "place", layout)
+                assert_acknowledged_survive(promised, simulated_disk.cut(fate), workshop / "place", layout)
 
 
 def at_return(machine: Machine, topic: kafkalite.Topic[bytes, bytes | None], partition: int, number: int) -> int:
@@ -194,7 +197,7 @@ def test_repeated_power_cuts(workshop: Path, layout: str) -> None:
     draw = random.Random(seed_of(layout))
     for life in range(10):
         judge = RecoveryChecker(f"life {life} {layout}", workshop / "place")
-        cut = draw.choice([one for one in cuts(recording, life) if one.moment > len(recording.machine.changes) // 2])
+        cut = draw.choice([cut for cut in cuts(recording, life) if cut.moment > len(recording.machine.changes) // 2])
         recording = judge.judge(recording, cut, boot=life + 2, keeps_indexes=True)
         assert judge.complaints == []
 
@@ -267,10 +270,10 @@ def test_readers_see_only_durable_records(workshop: Path, monkeypatch: pytest.Mo
 
     def look(machine: Machine) -> None:
         if machine.changes and (workshop / "machine commit" / layout).exists():
-            found = [
+            open_stores = [
                 store for store in closed_at_exit if not store._handle.is_closed and workshop in store.path.parents
             ]
-            seen.extend((len(machine.changes), outage.count(outage.read(store))) for store in found)
+            seen.extend((len(machine.changes), outage.count(outage.read(store))) for store in open_stores)
 
     flush = Machine._flush
     monkeypatch.setattr(Machine, "_flush", flush_and_look)
@@ -376,7 +379,7 @@ def test_canary_a_superblock_before_the_segment_that_it_seals(workshop: Path) ->
     seal = next(
         number for number, change in enumerate(machine.changes)
         if change.kind == "write" and change.size == superblock.SLOT_SIZE
-        and (found := superblock.decode(change.data)) is not None and found.state is superblock.SuperblockState.SEALED
+        and (state := superblock.decode(change.data)) is not None and state.state is superblock.SuperblockState.SEALED
     )  # fmt: skip
     late = max(number for number in range(seal) if machine.changes[number].kind == "flush")
     machine.changes.insert(seal + 1, machine.changes.pop(late))

@@ -56,7 +56,8 @@ def test_a_fault_at_every_step(original: tuple[Path, object], tasks: Tasks, name
     for at in itertools.count(1):
         (folder := source.parent / "run").mkdir()
         path = copy(source, folder / name)
-        store, is_done = kafkalite.connect(path), False
+        store = kafkalite.connect(path)
+        is_done = False
         with WholeLinks(kind, at) as fault, contextlib.suppress(Crash, KafkaliteError):
             is_done = not store.compact(purge=True).problems
         assert not (is_done and search_store(path, GONE)), fault.struck

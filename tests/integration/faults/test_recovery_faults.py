@@ -1,8 +1,8 @@
-"""Faults during recovery from faults, two deep.
+"""Faults during recovery, and during the recovery from those faults.
 
-The machine stopped: the store was open, the boot id is another, the journal's end is torn or the index is gone. Its
-recovery meets a crash or an error at each step; the recovery of that meets one as well, at a step that walks through
-all of them as the first one does; the third finds everything that was acknowledged, and continues.
+Each case starts after a machine crash: the store was open, the boot ID has changed, and the journal's end is torn or
+the index is missing. The first recovery gets a crash or an error at each step in turn. The second gets one too, at a
+step that advances with the first. The third must find everything that was acknowledged, and leave a usable store.
 """
 
 import errno

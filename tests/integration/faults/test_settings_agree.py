@@ -1,8 +1,8 @@
-"""The same operations under different settings give the same answers.
+"""The same operations give the same results under different settings.
 
-A script is drawn from a seed: appends of all kinds, sends, reads, flushes, topics made and deleted. It names partitions
-or keys and timestamps, so that nothing in it is left to a setting. It runs once under the defaults; under each other
-setting, layout and number of processes every answer on the way and every record at the end has to be the same.
+A seed generates a script of appends of all kinds, sends, reads, flushes, and topic creations and deletions. The script
+specifies partitions or keys, and timestamps, so that no result depends on a setting. It runs once with the defaults.
+With every other setting, layout and number of processes, each result and the final records must be the same.
 """
 
 import tempfile
@@ -51,9 +51,9 @@ def expected() -> Callable[[int], Outcome]:
 def test_results_do_not_depend_on_settings(
     expected: Callable[[int], Outcome], scratch: Path, name: str, seed: int
 ) -> None:
-    found = play(script(seed), WORLDS[name], scratch)
-    assert list(first_difference(expected(seed), found, script(seed))) == []
-    assert sum(map(len, found.contents.values())) >= 100
+    actual = play(script(seed), WORLDS[name], scratch)
+    assert list(first_difference(expected(seed), actual, script(seed))) == []
+    assert sum(map(len, actual.contents.values())) >= 100
 
 
 def test_script_covers_every_operation() -> None:
@@ -68,11 +68,11 @@ def test_canary_an_answer_and_a_record_that_differ(expected: Callable[[int], Out
     """One record more at the end; another partition in the middle."""
     steps = script(SEEDS[0])
     longer = [*steps, Step("append", {"name": "a", "value": b"x", "key": b"k", "timestamp_ms": 1})]
-    found = play(longer, World("memory"), scratch)
-    changed = Outcome(found.answers[:-1], found.contents)
+    actual = play(longer, World("memory"), scratch)
+    changed = Outcome(actual.answers[:-1], actual.contents)
     assert [said[:15] for said in first_difference(expected(SEEDS[0]), changed, steps)] == ["the contents of"]
     number = next(number for number, step in enumerate(steps) if step.what == "append")
     other = steps[number]._replace(given=steps[number].given | {"key": b"another key than before"})
-    found = play([*steps[:number], other, *steps[number + 1 :]], World("memory"), scratch)
-    said = next(first_difference(expected(SEEDS[0]), found, steps))
+    actual = play([*steps[:number], other, *steps[number + 1 :]], World("memory"), scratch)
+    said = next(first_difference(expected(SEEDS[0]), actual, steps))
     assert said.startswith((f"step {number}, append", "the contents"))

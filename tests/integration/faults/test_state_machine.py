@@ -1,9 +1,8 @@
 """Model-based test of the whole public API, with faults between operations.
 
-`StoreMachine` of the unit tier models one store through one handle. This one does the same through several
-stores of one path, handles kept from earlier, and a producer that keeps its records back, and adds what else a user
-does: reads of every form, altered settings, handles of deleted topics, stores opened for reading, copies that are
-opened, crashes with records under way.
+`StoreMachine` in the unit tier models one store through one handle. This machine uses several stores on one path, old
+handles, and a producer that buffers its records. It adds reads of every form, altered settings, handles of deleted
+topics, read-only stores, opened copies, and crashes with records in flight.
 
 It is derandomized here. The soak tier runs it with more seeds, and prints the seed of each round.
 """
@@ -37,8 +36,8 @@ QUICK: Final = settings(QUIET, stateful_step_count=50, derandomize=True, phases=
 @pytest.mark.full
 @pytest.mark.parametrize(("layout", "durability"), PLACES)
 def test_public_api_matches_the_model(layout: str, durability: str) -> None:
-    given = settings(QUICK, max_examples=40)
-    run_state_machine_as_test(machine_of(layout, durability), settings=given)
+    run_settings = settings(QUICK, max_examples=40)
+    run_state_machine_as_test(machine_of(layout, durability), settings=run_settings)
 
 
 def test_producer_sending_by_name_finds_a_recreated_topic() -> None:
@@ -82,9 +81,9 @@ def test_canary_an_api_that_differs_from_the_model(
 ) -> None:
     """One method of Topic is broken, and the machine finds it; it is not to find the smallest case."""
     monkeypatch.setattr(kafkalite.Topic, name, broken(getattr(kafkalite.Topic, name)))
-    given = settings(QUICK, max_examples=500)
+    run_settings = settings(QUICK, max_examples=500)
     with LEDGER.isolated(), pytest.raises((AssertionError, pytest.fail.Exception)):
-        run_state_machine_as_test(machine_of("memory", "none"), settings=given)
+        run_state_machine_as_test(machine_of("memory", "none"), settings=run_settings)
 
 
 class Restored(FaceMachine):
@@ -102,6 +101,6 @@ class Restored(FaceMachine):
 
 def test_canary_a_store_that_loses_records_on_reopen() -> None:
     machine = type("Machine", (Restored,), {"layout": "directory", "durability": "none"})
-    given = settings(QUICK, max_examples=500)
+    run_settings = settings(QUICK, max_examples=500)
     with LEDGER.isolated(), pytest.raises(AssertionError):
-        run_state_machine_as_test(machine, settings=given)
+        run_state_machine_as_test(machine, settings=run_settings)

@@ -1,8 +1,8 @@
-"""A crash of the process at each step of each operation, in process.
+"""A simulated process crash at each step of each operation.
 
-The engine is let go as a killed process leaves it, opened again, and held to its promises: what was acknowledged is
-there, what was not is there whole or not at all, and the check finds nothing. (A real SIGKILL at each step of the
-longer operations is in tests/integration/processes/test_steps.py.)
+The engine is abandoned in the state that a killed process leaves, and the store is reopened. Acknowledged commits must
+be present, others must be complete or absent, and the check must find no problem.
+`tests/integration/processes/test_steps.py` sends a real SIGKILL at each step of the longer operations.
 """
 
 from pathlib import Path

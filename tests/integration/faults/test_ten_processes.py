@@ -1,9 +1,9 @@
 """Ten processes write, read, alter, crash and are stopped; their history must be serializable.
 
-Each is a client of its own, with a seed of its own, and notes what it asks and is told (`testing.history`). Some are
-killed, or stop themselves, at a step on the disk that was drawn at their birth, others from outside at any moment;
-what stands still is continued soon. A client that ends or is killed is followed by the next one. In the end another
-process checks the store, reads it from end to end and judges all histories together (`testing.serial`).
+Each is a client with its own seed, and records its requests and their results (`tests.kit.history`). Some are killed or
+suspend themselves at a disk operation that is chosen when they start. Others get the signal from outside, at any time.
+A suspended client is soon resumed, and one that exits or is killed is replaced. Finally, another process checks the
+store, reads all of it, and verifies all histories together (`tests.kit.serial`).
 
 The soak tier runs it for KAFKALITE_LONG_SECONDS, and prints its seed and its counts.
 """

@@ -1,14 +1,14 @@
 """Files truncated to every length: a clear error, or a correct prefix if the loss cannot be detected.
 
-Where a prefix is allowed, as docs/durability.md has it ("the disk loses the newest records"): in a store that was not
-closed, whose index is gone, when the cut takes the newest segment with its header. All else is an error, or right:
+docs/durability.md allows a prefix in one case ("the disk loses the newest records"): the store was not closed, its
+index is missing, and the newest segment is lost with its header. Every other case gives an error or all records:
 
-    superblock     one whole slot is enough; none is an error, also at length zero while segments hold records
-    segments       shorter than the header says: an error; without its header: an error in a closed store, and of the
-                   segment that began the era
-    index          shorter than the superblock, or its own count of pages, says: rebuilt
-    index-lock     made whole again
-    single file    all of the above; of length zero it is a new store, since nothing is left that could speak
+    superblock     One whole slot is enough. None is an error, even at length zero if segments hold records.
+    segments       One that is shorter than its header says is an error. A missing header is an error in a closed
+                   store, and in the first segment of the era.
+    index          It is rebuilt if it is shorter than the superblock or its own page count says.
+    index-lock     It is restored.
+    single file    All of the above apply. An empty file is a new store, because no trace of the old one is left.
 """
 
 import os
@@ -35,8 +35,8 @@ FAULT_CLASS = "corruption"
 
 @pytest.fixture(params=LAYOUTS)
 def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    found: Path = tmp_path / request.param
-    return found
+    store_path: Path = tmp_path / request.param
+    return store_path
 
 
 @pytest.fixture(params=[False, True], ids=["sealed", "killed"])
@@ -64,14 +64,14 @@ def until_last_segment(truth: Truth) -> small_store.Answer:
 def outcome(truth: Truth, prefix: small_store.Answer | None) -> str:
     """ "error", "whole", or "prefix" where that is allowed; all else fails, and is entered as lost."""
     try:
-        found = derive(truth.path)
+        derived = derive(truth.path)
     except KafkaliteError:
         return "error"
-    if found == truth.answer:
+    if derived == truth.answer:
         return "whole"
-    if found == prefix:
+    if derived == prefix:
         return "prefix"
-    LEDGER.lost(truth.record_count - sum(map(len, found.values())))
+    LEDGER.lost(truth.record_count - sum(map(len, derived.values())))
     return "wrong"
 
 
@@ -101,11 +101,11 @@ def test_every_length_of_the_superblock(truth: Truth) -> None:
     file = resolve(truth.path).file
     with damage.cut(file, min(file.stat().st_size - 1, superblock.SIZE)):
         for length in lengths(file):
-            found = outcome(truth, {})
+            result = outcome(truth, {})
             if truth.path.is_dir():
-                assert found == ("whole" if length >= superblock.SLOT_SIZE else "error"), length
+                assert result == ("whole" if length >= superblock.SLOT_SIZE else "error"), length
             else:
-                assert found == ("error" if length > 0 else "prefix"), length
+                assert result == ("error" if length > 0 else "prefix"), length
             LEDGER.fault(f"derive {truth.path.name}", length // 64, "superblock cut")
     assert derive(truth.path) == truth.answer
 
@@ -161,15 +161,15 @@ def test_a_large_file_that_begins_with_zeros_is_not_taken_for_an_unfinished_stor
 @pytest.mark.matrix
 def test_every_length_of_the_index(truth: Truth) -> None:
     """Below the size that the superblock names it is not trusted, hence not opened."""
-    place, found = resolve(truth.path), state_of(truth.path)
+    place, state = resolve(truth.path), state_of(truth.path)
     fd = disk.open_file(place.file, write=False)
     try:
-        assert opening.is_trusted(place, fd, found)
-        with damage.cut(place.index, found.index_size - 1):
+        assert opening.is_trusted(place, fd, state)
+        with damage.cut(place.index, state.index_size - 1):
             for length in lengths(place.index):
-                assert not opening.is_trusted(place, fd, found)
-                LEDGER.fault(f"open {truth.path.name} {found.state.name}", length // 256, "index cut")
-        assert opening.is_trusted(place, fd, found)
+                assert not opening.is_trusted(place, fd, state)
+                LEDGER.fault(f"open {truth.path.name} {state.state.name}", length // 256, "index cut")
+        assert opening.is_trusted(place, fd, state)
     finally:
         disk.close(fd)
 
@@ -197,9 +197,9 @@ def test_an_index_lock_of_any_length(truth: Truth, tmp_path: Path) -> None:
     if not lock.exists():
         lock.write_bytes(bytes(65_664))
     image = Image(truth.path, tmp_path / "vault")
-    some = (0, 1, 7, 8, 24, 64, 100, 127, 128, 129, 192, 4095, 4096, 4097)
+    short_lengths = (0, 1, 7, 8, 24, 64, 100, 127, 128, 129, 192, 4095, 4096, 4097)
     with ForkedChild(lambda: use(truth)) as apart:
-        for length in (*some, *range(9_000, 65_664, 14_000), 65_663):
+        for length in (*short_lengths, *range(9_000, 65_664, 14_000), 65_663):
             image.restore()
             damage.cut(lock, length)
             assert apart() == "right", length
@@ -261,11 +261,11 @@ def read_what_is_left(truth: Truth, *, may_lose: bool) -> str:
                 return f"wrong: log {log_id} ends at {ends.get(log_id)}"
             for row in truth.answer[log_id]:
                 try:
-                    one = next(store.topic(name, create=False).read(number, start=row[0]))
+                    record = next(store.topic(name, create=False).read(number, start=row[0]))
                 except CorruptRecordError:
                     continue
-                if (one.offset, one.timestamp_ms, one.key, one.value, one.headers) != row:
-                    return f"wrong: {one}"
+                if (record.offset, record.timestamp_ms, record.key, record.value, record.headers) != row:
+                    return f"wrong: {record}"
     return "right"
 
 
@@ -292,4 +292,4 @@ def test_canary_an_index_trusted_at_any_length(tmp_path: Path, monkeypatch: pyte
         image.restore()
         damage.cut(resolve(truth.path).index, pages * 4096)
         said.append(forked(lambda: use(truth)))
-    assert any(one != "right" for one in said)
+    assert any(verdict != "right" for verdict in said)

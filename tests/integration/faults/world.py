@@ -1,14 +1,13 @@
 """A store under faults, with a record of what was attempted and what was acknowledged.
 
-`World` opens a store, gives it work, lets it crash as a killed process does, opens it again. Background tasks run when
-the test says so, in its thread, so that the steps are the same in every run. `WriteHistory` know each value that was
-ever given to the store, each being given once; `complaints` compares them with what can be read, and enters the
-result in the ledger:
+`World` opens a store, runs operations on it, simulates a process crash, and reopens it. Background tasks run on demand,
+in the test's thread, so that the steps are the same in every run. `WriteHistory` records every value that was written,
+and each value is unique. `complaints` compares them with what can be read, and enters the result in the ledger:
 
     lost     an acknowledged record is not at its offset
-    torn     a part of a commit is there
-    wrong    a value that nobody gave, one that is there twice, a gap in offsets, a setting other than the
-             acknowledged one, a deleted record that is back, a check that complains
+    torn     only part of a commit is present
+    wrong    a value that was never written, a duplicate, a gap in the offsets, a setting other than the
+             acknowledged one, a deleted record that has reappeared, or a failed check
 """
 
 import contextlib
@@ -82,9 +81,9 @@ class WriteHistory:
 
     def values(self, count: int, size: int = 16) -> list[bytes]:
         """New values, to be given to the store as one commit."""
-        given = [b"%012d" % next(self._numbers) + bytes(size) for _ in range(count)]
-        self.commits.append(given)
-        return given
+        new_values = [b"%012d" % next(self._numbers) + bytes(size) for _ in range(count)]
+        self.commits.append(new_values)
+        return new_values
 
     def acknowledge(self, partition: int, offset: int, value: bytes, topic: str = TOPIC) -> None:
         """The store said that a value is at an offset."""
@@ -111,8 +110,8 @@ class WriteHistory:
 
     def complaints(self, store: Store, *, check: bool = True) -> list[str]:
         """What is wrong with a store, beside what the notes say; counted in the ledger."""
-        found = {topic: dict(read_all(store, topic)) for topic in store.topics()}
-        places = {(topic, *place): value for topic, records in found.items() for place, value in records.items()}
+        stored = {topic: dict(read_all(store, topic)) for topic in store.topics()}
+        places = {(topic, *place): value for topic, records in stored.items() for place, value in records.items()}
         LEDGER.acknowledged(len(self.acknowledged) - self._looked_for)
         self._looked_for = len(self.acknowledged)
         lost = [f"lost: {place}" for place, value in self.acknowledged.items() if places.get(place) != value]
@@ -126,9 +125,9 @@ class WriteHistory:
         return [*lost, *torn, *wrong]
 
     def _wrong_records(self, places: dict[Place, bytes]) -> Iterator[str]:
-        given = set(itertools.chain.from_iterable(self.commits))
+        attempted = set(itertools.chain.from_iterable(self.commits))
         values = list(places.values())
-        yield from (f"nobody gave {value[:12]!r}" for value in values if value not in given)
+        yield from (f"nobody gave {value[:12]!r}" for value in values if value not in attempted)
         yield from (f"{value[:12]!r} was deleted, and is back" for value in self.deleted.intersection(values))
         if len(set(values)) < len(values):
             yield "a value is there twice"
@@ -152,10 +151,10 @@ def is_torn(commit: Iterable[bytes], present: set[bytes]) -> bool:
 
 def by_partition(places: Iterable[Place]) -> dict[tuple[str, int], list[int]]:
     """The offsets that there are, in the order of reading."""
-    found: dict[tuple[str, int], list[int]] = {}
+    offsets_by_partition: dict[tuple[str, int], list[int]] = {}
     for topic, partition, offset in places:
-        found.setdefault((topic, partition), []).append(offset)
-    return found
+        offsets_by_partition.setdefault((topic, partition), []).append(offset)
+    return offsets_by_partition
 
 
 def read_all(store: Store, name: str) -> Iterator[tuple[tuple[int, int], bytes]]:
@@ -171,9 +170,9 @@ def assert_readers_agree(store: Store, name: str) -> None:
     topic, independent = store.topic(name, create=False), independent_reader.read(Path(store.location))
     for partition in range(topic.partition_count):
         records = list(topic.read(partition))
-        assert [one[:4] for one in independent[name, partition]] == [one[2:6] for one in records]
-        for key in {one.key for one in records}:
-            assert list(topic.read(partition, key=key)) == [one for one in records if one.key == key]
+        assert [row[:4] for row in independent[name, partition]] == [record[2:6] for record in records]
+        for key in {record.key for record in records}:
+            assert list(topic.read(partition, key=key)) == [record for record in records if record.key == key]
 
 
 class World:
@@ -209,14 +208,16 @@ class World:
 
     def open(self) -> None:
         """Open the store, or create it with its topic."""
-        wanted: dict[str, Any] = {"durability": self.durability, "segment_bytes": SEGMENT_BYTES}
-        self._store = kafkalite.connect(self.path, **{} if self._is_created else wanted)
+        creation_settings: dict[str, Any] = {"durability": self.durability, "segment_bytes": SEGMENT_BYTES}
+        self._store = kafkalite.connect(self.path, **{} if self._is_created else creation_settings)
         self._is_created = True
         self._store.topic(TOPIC, partitions=PARTITIONS)
 
     def close(self) -> None:
         """Close the store; whatever that raises, it is closed."""
-        store, self._store, self.producer = self.store, None, None
+        store = self.store
+        self._store = None
+        self.producer = None
         store.close()
 
     def crash(self) -> None:

@@ -37,7 +37,9 @@ def test_a_setting_works_at_its_extreme(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, scope: config.Scope, setting: dict[str, Any]
 ) -> None:
     caplog.set_level(logging.ERROR, "kafkalite")
-    given: dict[str, dict[str, Any]] = {one: setting if one == scope else {} for one in SCOPES}
+    scoped_settings: dict[str, dict[str, Any]] = {
+        candidate: setting if candidate == scope else {} for candidate in SCOPES
+    }
     allowed = contextlib.suppress(*(TOO_TIGHT if min(setting.values()) <= 1 else ()))
     if setting.get("min_insync_replicas", 1) > 1:
         allowed = contextlib.suppress(errors.TopicSettingsError)
@@ -47,22 +49,22 @@ def test_a_setting_works_at_its_extreme(
 
     async def send_async() -> None:
         async with aio.connect(tmp_path / "s.klite") as store:
-            producer = store.producer(**given["producer"])
+            producer = store.producer(**scoped_settings["producer"])
             sending = asyncio.ensure_future(producer.send("t", b"v", key=b"k"))
             await asyncio.sleep(0)
             await producer.close()
             await sending
 
-    with kafkalite.connect(tmp_path / "s.klite", durability="interval", **given["store"]) as store:
-        topic = store.topic("t", cleanup_policy="compact,delete", config=given["topic"])
-        settings = given["producer"] | {"transactional_id": "id"}
+    with kafkalite.connect(tmp_path / "s.klite", durability="interval", **scoped_settings["store"]) as store:
+        topic = store.topic("t", cleanup_policy="compact,delete", config=scoped_settings["topic"])
+        settings = scoped_settings["producer"] | {"transactional_id": "id"}
         with allowed, store.producer(**settings) as producer, producer.transaction() as transaction:
             transaction.send_many(topic, [b"v", None], keys=[b"k", b"k"])
-        with allowed, store.producer(**given["producer"]) as producer:
+        with allowed, store.producer(**scoped_settings["producer"]) as producer:
             producer.send(topic, b"v", key=b"other").result()
         with allowed:
             asyncio.run(send_async())
-        with allowed, store.consumer_group("g", topic, **given["group"]) as group:
+        with allowed, store.consumer_group("g", topic, **scoped_settings["group"]) as group:
             list(group.records(until="end"))
         if scope == "server":
             idle = contextlib.suppress(*([ConnectionError] if setting == {"connections_max_idle_ms": 1} else []))

@@ -63,9 +63,9 @@ class Served:
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[Served]:
-    found = Served(tmp_path)
-    yield found
-    found.close()
+    served_store = Served(tmp_path)
+    yield served_store
+    served_store.close()
 
 
 @pytest.mark.parametrize("event", ["restore", "repartition", "create_again"])
@@ -86,7 +86,7 @@ def test_a_running_and_a_restarted_mirror_stop(
             running.stop()
     with pytest.raises(OffsetConflictError):
         Mirror(served.url, copy.path).run(until="end")
-    assert [int(one.value or b"") for one in copy.topic("t").read()] == list(range(30))
+    assert [int(record.value or b"") for record in copy.topic("t").read()] == list(range(30))
 
 
 @pytest.mark.parametrize("event", ["restart", "restore", "repartition", "create_again"])
@@ -117,8 +117,8 @@ def test_a_member_reads_a_topic_that_was_created_again_from_its_beginning(served
     with kafkalite.connect(served.url) as remote, remote.consumer_group("g", "t") as group:
         assert len(list(group.records(until=None, max_records=30))) == 30
         served.create_again()
-        found = group.records(until=None, max_records=100, timeout=30)
-        assert [int(one.value or b"") for one in found] == list(range(100, 200))
+        records = group.records(until=None, max_records=100, timeout=30)
+        assert [int(record.value or b"") for record in records] == list(range(100, 200))
 
 
 def test_unusual_records_are_copied_into_and_out_of_a_served_store(open_store: OpenStore, tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_the_timestamp_0_is_sent_as_1(open_store: OpenStore, served: Served, tmp
     shop = open_store(tmp_path / "shop")
     shop.topic("early").append_many([b"1", b"2"], timestamps_ms=[0, 2**63 - 1])
     Mirror(shop.path, served.url).run(until="end")
-    assert [one.timestamp_ms for one in served.store.topic("early").read()] == [1, 2**61]
+    assert [record.timestamp_ms for record in served.store.topic("early").read()] == [1, 2**61]
 
 
 def test_records_are_not_batched_beyond_a_small_max_message_bytes(served: Served) -> None:
@@ -156,7 +156,7 @@ def test_records_are_not_batched_beyond_a_small_max_message_bytes(served: Served
         topic.append_many(values)
         with remote.producer(linger_ms=1000) as producer:
             producer.send_many(topic, values).result()
-    assert [one.value for one in served.store.topic("small").read()] == values * 2
+    assert [record.value for record in served.store.topic("small").read()] == values * 2
 
 
 def test_a_header_name_that_is_not_utf_8_is_a_clear_error(served: Served) -> None:

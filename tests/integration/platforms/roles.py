@@ -1,4 +1,4 @@
-"""The processes that `test_kills` kills. Each prints "ready" when it is at work, and never exits."""
+"""The processes that `test_kills` kills. Each prints "ready" once it is running, and never exits."""
 
 import itertools
 from pathlib import Path

@@ -42,7 +42,9 @@ def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) 
         consumer = Consumer(address | {"group.id": "g", "auto.offset.reset": "earliest"})
         consumer.subscribe(["t"])
         received: list[bytes | None] = []
-        until(lambda: received.extend(one.value() for one in consumer.consume(500, 0.2)) or len(received) >= 2000)
+        until(
+            lambda: received.extend(message.value() for message in consumer.consume(500, 0.2)) or len(received) >= 2000
+        )
         consumer.close()
         server.kill()
         assert sorted(received) == sorted(record.value for record in topic.read()) == sorted(values)

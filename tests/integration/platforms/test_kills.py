@@ -19,7 +19,11 @@ CAST = ("write", "copy", "clean", "write", "copy")
 
 def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, pytestconfig: pytest.Config) -> None:
     """A hang is a process that does not report within a minute. In every fifth round, all processes die together."""
-    wanted, chance, acks = KILLS if pytestconfig.getoption("full") else 6, random.Random(seed), path.with_name("acks")
+    kill_count, chance, acks = (
+        KILLS if pytestconfig.getoption("full") else 6,
+        random.Random(seed),
+        path.with_name("acks"),
+    )
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
         store.topic("events", partitions=4)
         store.topic("copies")
@@ -29,7 +33,7 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
     kills: Counter[str] = Counter()
     with contextlib.ExitStack() as stack:
         stack.callback(lambda: [child.close() for child in running.values()])
-        for turn in range(wanted):
+        for turn in range(kill_count):
             missing = [place for place in range(len(CAST)) if place not in running]
             for place in missing:
                 own = (acks, turn * len(CAST) + place) if CAST[place] == "write" else ()
@@ -42,7 +46,7 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
                     assert child.is_running(), "\n".join(child.complaints)
                     child.kill()
                 kills[CAST[place]] += 1
-            if kills.total() >= wanted:
+            if kills.total() >= kill_count:
                 break
     with function(f"{ROLES}:copy", path, "end") as last:
         last.succeed(timeout=300)

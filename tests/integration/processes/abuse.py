@@ -1,13 +1,13 @@
-"""Workers for `test_abuse`: processes that use all features of a store while everything fails around them.
+"""Workers for `test_abuse`: processes that use all features of a store while faults are injected.
 
-A worker opens the store, plays its role until it is told to end, and opens the store again whenever it was closed. It
-catches kafkalite's errors and Ctrl-C, and goes on. Any other exception is a defect: `Worker.complain` writes it down.
+A worker opens the store and performs its role until it is told to stop. It reopens the store whenever that was closed.
+It catches kafkalite's errors and Ctrl-C, and continues. Any other exception is a bug, which `Worker.complain` records.
 
-What a worker knows for certain it notes outside the store, in the formats of `history` and below:
+A worker records confirmed results in files outside the store:
 
-    acks-N       what was acknowledged, as `history` has it
-    consumed-N   partition and offset of each record that the consumer group gave to a worker
-    shared-N     likewise of each record that the share group gave
+    acks-N       acknowledged commits, in the format of `history`
+    consumed-N   the partition and offset of each record that the consumer group delivered to a worker
+    shared-N     the same for the share group
     raw-N        tracebacks of exceptions that are not kafkalite's
 """
 
@@ -274,8 +274,8 @@ class Writer:
         parts = self._random.randint(1, 6)
         number, data = self._new(parts)
         with self._store.transaction() as transaction:
-            for part, one in enumerate(data):
-                transaction.send(self._topic, one, key=self._key("transaction", part))
+            for part, part_value in enumerate(data):
+                transaction.send(self._topic, part_value, key=self._key("transaction", part))
             if self._random.random() < 0.1:
                 transaction.abort()
                 return

@@ -1,4 +1,4 @@
-"""What the tests with real processes share: forked children, a place for a store in each layout that is on disk."""
+"""Fixtures for tests with real processes: forked children, and a store path for each on-disk layout."""
 
 import shutil
 import tempfile

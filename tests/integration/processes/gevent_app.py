@@ -70,7 +70,7 @@ def writers(store: Any) -> None:
 
     def write(first: int) -> None:
         for number in range(first, first + RECORDS):
-            (topic.append, in_transaction, lambda one: producer.send(topic, one).result())[first % 3](number)
+            (topic.append, in_transaction, lambda value: producer.send(topic, value).result())[first % 3](number)
             gevent.sleep(0)
 
     with producer, locked_by_another_process(briefly=True):
@@ -120,7 +120,7 @@ def heartbeats(store: Any) -> None:
     with store.consumer_group("billing", topic, auto_commit_interval_ms=50) as group:
         records = iter(group)
         assert [next(records).value, next(records).value] == [1, 2]
-        while not any(one.committed for one in store.admin.groups("billing")[0].partitions):
+        while not any(partition.committed for partition in store.admin.groups("billing")[0].partitions):
             gevent.sleep(0.01)
 
 

@@ -1,4 +1,4 @@
-"""Members of a consumer group in processes that come and go, and a check of what they handled."""
+"""Consumer group members in processes that join and leave, and a check of the records that they handled."""
 
 import itertools
 import random
@@ -23,7 +23,9 @@ from tests.kit.procs import AckFile
 from tests.unit.storage.kit import frames_of
 
 PARTITIONS: Final = 8
-READY, PRODUCED, STOPS = 0, 1, 2
+READY = 0
+PRODUCED = 1
+STOPS = 2
 """Cells of the board; members' own cells come behind."""
 FIRST_MEMBER: Final = 8
 SLACK_US: Final = 2000
@@ -161,7 +163,9 @@ def assert_all_handled(lines: Sequence[Handled], ends: dict[int, int], deaths: i
     assert expected - times.keys() == set(), "records were never handled"
     assert times.keys() <= expected
     repeats = times.total() - len(expected)
-    assert repeats <= deaths, f"{repeats} repeats of {deaths} deaths: {[one for one in times if times[one] > 1][:20]}"
+    assert repeats <= deaths, (
+        f"{repeats} repeats of {deaths} deaths: {[position for position in times if times[position] > 1][:20]}"
+    )
     return times
 
 
@@ -190,23 +194,27 @@ def longest_gaps_ms(
         for earlier, later in itertools.pairwise(mine)
     ]
     unmoved = [gap for gap in gaps if not any(gap[0] - SLACK_US <= at <= gap[1] + SLACK_US for at in moves_us)]
-    longest = [max((end - start for start, end in some), default=0) / 1000 for some in (unmoved, gaps)]
+    longest = [max((end - start for start, end in intervals), default=0) / 1000 for intervals in (unmoved, gaps)]
     return longest[0], longest[1]
 
 
 def times_there(log: Path) -> dict[int, list[int]]:
     """When each record of each partition was there, in the order of offsets."""
-    found: dict[int, list[int]] = defaultdict(list)
+    append_times: dict[int, list[int]] = defaultdict(list)
     for partition, end, at_us in AckFile(log).read():
-        found[partition] += [at_us] * (end - len(found[partition]))
-    return found
+        append_times[partition] += [at_us] * (end - len(append_times[partition]))
+    return append_times
 
 
 class Crowd:
     """Members as processes, started and ended at random; member 0 and 1 stay."""
 
     def __init__(self, fork: Fork, path: Path, log: Path, board: Board, settings: dict[str, Any]) -> None:
-        self._fork, self._path, self._log, self._board, self._settings = fork, path, log, board, settings
+        self._fork = fork
+        self._path = path
+        self._log = log
+        self._board = board
+        self._settings = settings
         self.running: dict[int, Forked] = {}
         self.count = 0
         self.kills = 0

@@ -1,15 +1,15 @@
-"""Histories: what writers wrote and were acknowledged, noted outside the store, and the proof that it is all there.
+"""Records acknowledged writes outside the store, and verifies that the store has all of them.
 
-One topic, writers that only append, followers that read it all: a shorter account than `testing.history`, which notes
-what everybody asked and when. Records name their writers in the same way.
+This covers one topic, writers that only append, and followers that read everything. It is simpler than
+`tests.kit.history`, which records every request and its time. Records identify their writers in the same way.
 
-A record's value says who wrote it: writer, number of the commit, which part of it and of how many, then padding that
-follows from these. A commit of several parts goes to several partitions (the parts' keys decide). A line of the
-acknowledgement file: writer, number, parts, then partition, first offset and end offset of each range it was given.
+A record's value has the writer, the commit number, the part number and the part count, followed by padding derived from
+them. The parts of a commit go to several partitions, by their keys. A line of the acknowledgment file has the writer,
+the commit number and the part count, and then the partition, first offset and end offset of each assigned range.
 
-`prove` reads the store from another process: the check is clean; offsets are dense; no part is there twice; every
-commit is whole; the numbers of a key rise with the offsets; every acknowledgement is there, at its offsets, with its
-value. It returns what it counted, and raises `AssertionError` at the first thing that does not hold.
+`prove` reads the store from another process. It verifies that the check passes, offsets are contiguous, no part is
+duplicated, every commit is complete, the commit numbers of a key increase with the offsets, and every acknowledged
+record has its offset and value. It returns its counts, and raises `AssertionError` at the first violation.
 """
 
 import gc
@@ -112,7 +112,9 @@ def prove(path: Path | str, acks: Iterable[Path], *, is_quiet: bool = True, **se
 
     Unless it `is_quiet`, others continue writing.
     """
-    lines = [line for one in acks for line in AckFile(one).read()]  # first: what is noted later may not be read
+    lines = [
+        line for ack_path in acks for line in AckFile(ack_path).read()
+    ]  # first: what is noted later may not be read
     with kafkalite.connect(path, create=False, **settings) as store:
         report = store.check()
         assert report.ok, str(report)
@@ -163,7 +165,7 @@ class Reader:
 
     def digests(self) -> dict[int, str]:
         """By partition, a digest of offsets and values."""
-        return {partition: found.hexdigest() for partition, found in self._hashes.items()}
+        return {partition: digest.hexdigest() for partition, digest in self._hashes.items()}
 
 
 def shown(record: kafkalite.Record[Any, Any]) -> str:
@@ -174,15 +176,15 @@ def shown(record: kafkalite.Record[Any, Any]) -> str:
 def _hold(places: dict[tuple[int, int], dict[int, _Place]], line: Sequence[int]) -> int:
     """One acknowledgement: all its records are there, where it was said; returns how many."""
     writer, number, parts, *ranges = line
-    found = places.get((writer, number), {})
-    assert len(found) == parts, f"lost: {parts - len(found)} of {parts} records of {line}"
+    stored_parts = places.get((writer, number), {})
+    assert len(stored_parts) == parts, f"lost: {parts - len(stored_parts)} of {parts} records of {line}"
     if ranges:
         named = {
             _Place(partition, offset)
             for partition, start, end in zip(ranges[::3], ranges[1::3], ranges[2::3], strict=True)
             for offset in range(start, end)
         }
-        assert set(found.values()) == named, f"elsewhere: {line} is at {sorted(found.values())}"
+        assert set(stored_parts.values()) == named, f"elsewhere: {line} is at {sorted(stored_parts.values())}"
     return parts
 
 

@@ -37,8 +37,10 @@ class Hunt:
     """Keeps three writers alive and kills one after another, watching that followers get on."""
 
     def __init__(self, fork: Fork, board: Board, path: Path, directory: Path, seed: int) -> None:
-        self._fork, self._board = fork, board
-        self._path, self._directory = path, directory
+        self._fork = fork
+        self._board = board
+        self._path = path
+        self._directory = directory
         self._seed = seed
         self._random = random.Random(seed)
         self._born = 0

@@ -54,10 +54,12 @@ def test_processes_with_and_without_c_share_a_store_under_kills(
             writers.append(start(number))
         stack.close()
         records = list(topic.read())
-        stored = {f"stored {one.key} {one.value} {one.offset} {int(one.headers[0][1] or 0)}" for one in records}
+        stored = {
+            f"stored {record.key} {record.value} {record.offset} {int(record.headers[0][1] or 0)}" for record in records
+        }
         assert stored.issuperset(acknowledged)
         for key in "abcdefg":
-            values = [one.value for one in topic.read(key=key)]
+            values = [record.value for record in topic.read(key=key)]
             assert values == list(range(len(values)))
         assert store.check().ok
 
@@ -74,7 +76,9 @@ def commit_under_interrupts(path: str) -> None:
     signal.signal(signal.SIGALRM, interrupt)
     with kafkalite.connect(path, durability="none") as store:
         store.topic("t", merge_batches=False)
-        engine, interrupts, count = engine_of(store), 0, 0
+        engine = engine_of(store)
+        interrupts = 0
+        count = 0
         while interrupts < 500:
             operation = kit.append(b"%d" % count, base_timestamp=int(time.time() * 1000))
             try:

@@ -100,8 +100,8 @@ def test_an_interrupt_at_any_moment_loses_nothing_that_was_sent(
         with Interrupt(at) as interrupt:
             CALLS[call](topic, producer)
         producer.flush()
-        found = [record.value for record in topic.tail(4) if record.value in sent]
-        assert found == sent, f"lost or doubled by an interrupt at {interrupt.where}"
+        stored = [record.value for record in topic.tail(4) if record.value in sent]
+        assert stored == sent, f"lost or doubled by an interrupt at {interrupt.where}"
         assert all(delivery.done() for delivery in deliveries)
         if interrupt.moments < at:
             break
@@ -161,16 +161,16 @@ def test_reader_continues_after_an_interrupt_at_any_moment(
     def take_all() -> None:
         with contextlib.suppress(StopIteration):
             while True:
-                found.append(take(reader))
+                taken.append(take(reader))
 
     at = 1
     while True:
-        found: list[Any] = []
+        taken: list[Any] = []
         reader = topic.batches()
         with Interrupt(at) as interrupt:
             take_all()
         take_all()
-        values = [record.value for batch in found for record in batch]
+        values = [record.value for batch in taken for record in batch]
         assert values == [b"%d" % number for number in range(6)], f"after an interrupt at {interrupt.where}"
         if interrupt.moments < at:
             break

@@ -1,4 +1,4 @@
-"""A signal handler closes the store before any line of a call: the call ends, or raises an error of the table."""
+"""A signal handler closes the store before any line of a call: the call completes, or raises an expected error."""
 
 from pathlib import Path
 

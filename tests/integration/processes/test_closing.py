@@ -1,4 +1,4 @@
-"""Closing a store in which something is still at work: the background thread, other threads."""
+"""Closing a store while the background thread or other threads are still using it."""
 
 import sys
 import threading
@@ -13,7 +13,10 @@ from tests.integration.processes.conftest import Fork
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
 
-BEGUN, GO, DONE, LATE = 0, 1, 2, 3
+BEGUN = 0
+GO = 1
+DONE = 2
+LATE = 3
 """Cells of the board."""
 
 

@@ -1,4 +1,4 @@
-"""Several processes that create one store at the same moment, at a path where there is none."""
+"""Several processes create the same new store concurrently."""
 
 import time
 from pathlib import Path
@@ -56,9 +56,9 @@ def create_topics(path: Path, writer: int, board: Board) -> list[int]:
 
 def test_topics_created_by_all_at_once_are_created_once(fork: Fork, board: Board, place: Path) -> None:
     workers = [fork(create_topics, place, writer, board) for writer in range(PROCESSES)]
-    found = results(workers)
-    assert found.count(found[0]) == PROCESSES
-    assert len(set(found[0])) == 30
+    answers = results(workers)
+    assert answers.count(answers[0]) == PROCESSES
+    assert len(set(answers[0])) == 30
     with kafkalite.connect(place) as store:
         assert len(store.topics()) == 10
         assert store.check().ok
@@ -78,14 +78,14 @@ def test_creators_that_disagree_on_a_setting_leave_a_store_with_one_of_them(
 ) -> None:
     for number in range(10):
         path = scratch / f"{number}{place.suffix}"
-        wanted = ["none", "interval"]
-        workers = [fork(create_with, path, one) for one in wanted]
-        found = results(workers)
+        durabilities = ["none", "interval"]
+        workers = [fork(create_with, path, durability) for durability in durabilities]
+        answers = results(workers)
         with kafkalite.connect(path) as store:
             has = store.settings["durability"]
             assert store.check().ok
-        assert has in wanted
-        assert all(answer in {one, "refused"} for one, answer in zip(wanted, found, strict=True))
+        assert has in durabilities
+        assert all(answer in {durability, "refused"} for durability, answer in zip(durabilities, answers, strict=True))
 
 
 @pytest.mark.full

@@ -1,4 +1,4 @@
-"""Scheduled records among real processes: who delivers them, and kills while they are delivered."""
+"""Scheduled records with real processes: which process delivers them, and kills during delivery."""
 
 import random
 import time
@@ -142,5 +142,5 @@ def test_the_next_leader_delivers_scheduled_records_and_retries(tmp_path: Path) 
         hosts.kill(hosts.leader())
         with store.share_group("g", jobs) as group:
             records = group.records(until=None, timeout=60, max_records=2)
-            found = {(one.value, one.delivery_count, clock.now_ms() >= earliest_ms) for one in records}
-        assert found == {("retried", 2, True), ("scheduled", 1, True)}
+            deliveries = {(record.value, record.delivery_count, clock.now_ms() >= earliest_ms) for record in records}
+        assert deliveries == {("retried", 2, True), ("scheduled", 1, True)}

@@ -1,8 +1,8 @@
-"""A month of flights in, all of it out: byte for byte, in order, from another process, in all layouts, after SIGKILL.
+"""A month of flights is read back byte for byte and in order: by another process, in all layouts, after SIGKILL.
 
-Each row is a record, its key the tail number. Writers append the rows in chunks, each one atomic commit, so that a
-successor sees from the end offsets how far the one before it came, whatever killed it. `KAFKALITE_FLIGHTS` names
-another file, such as the whole year, for the same tests.
+Each row is a record, keyed by tail number. Writers append the rows in chunks, each in one atomic commit, so that a new
+writer can tell from the end offsets where a killed one stopped. `KAFKALITE_FLIGHTS` names another file, such as the
+whole year, for the same tests.
 """
 
 import os
@@ -30,9 +30,9 @@ KILLS: Final = 25
 def flights() -> Flights:
     """January, as packaged, or what KAFKALITE_FLIGHTS names."""
     path = os.environ.get("KAFKALITE_FLIGHTS")
-    found = read_flights(path)
-    assert path or len(found.rows) == PACKAGED_COUNT
-    return found
+    loaded = read_flights(path)
+    assert path or len(loaded.rows) == PACKAGED_COUNT
+    return loaded
 
 
 def append_from(store: kafkalite.Store, flights: Flights, board: Board | None = None) -> int:

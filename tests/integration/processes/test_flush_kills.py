@@ -15,7 +15,8 @@ from tests.integration.processes.conftest import Fork
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
 
-APPENDED, DONE = 1, 2
+APPENDED = 1
+DONE = 2
 LEADING_STEPS = ("write", "index commit", "flush", "flushed", "published")
 """A lone durable append, step by step; from "flush" on it leads the flush."""
 HOLDING_WRITE = {"write", "index commit"}

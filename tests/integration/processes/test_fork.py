@@ -1,6 +1,6 @@
-"""A store that is open when its process forks: with `os.fork`, with multiprocessing, with threads at work.
+"""A store that is open when its process forks: with `os.fork`, with multiprocessing, and with running threads.
 
-The parent of these tests is itself a child of the test's process, which has no store open.
+The parent in these tests is itself a child of the test's process, which has no store open.
 """
 
 import itertools
@@ -31,7 +31,8 @@ from tests.kit.procs import AckFile
 FORKS = 20
 TURNS = 100
 """What the threads of the parent do for each fork: each child reads all that was written."""
-READY, GO = 0, 1
+READY = 0
+GO = 1
 """Cells of the board."""
 
 
@@ -54,14 +55,14 @@ def prove(fork: Fork, place: Path, tmp_path: Path) -> history.Proof:
 
 def use_inherited(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], writer: int, directory: Path) -> int:
     """All that a child may do with what it inherited; it forks once more, and closes what it has."""
-    found = sum(1 for _ in topic.read())
+    record_count = sum(1 for _ in topic.read())
     scribe = history.Scribe(store, writer, AckFile(directory / f"acks-{writer}"))
     for work in (scribe.append, scribe.append_many, scribe.send, scribe.send_many):
         work()
     in_child(history.Scribe(store, writer + 1000, AckFile(directory / f"acks-{writer + 1000}")).append)
     if writer % 2:
         store.close()
-    return found
+    return record_count
 
 
 def fork_again_and_again(path: Path, directory: Path) -> list[int]:
@@ -79,33 +80,33 @@ def fork_again_and_again(path: Path, directory: Path) -> list[int]:
 
     def use_in_child(number: int) -> int:
         turns.release(TURNS)
-        found: int = in_child(use_inherited, store, topic, 100 + number, directory)
-        return found
+        record_count: int = in_child(use_inherited, store, topic, 100 + number, directory)
+        return record_count
 
     with kafkalite.connect(path) as store:
         scribes = [history.Scribe(store, writer, AckFile(directory / f"acks-{writer}")) for writer in (1, 2)]
         topic = scribes[0].topic
         work = [*(scribe.write for scribe in scribes), lambda: list(topic.tail(100))]
-        threads = [threading.Thread(target=run, args=(one,)) for one in work]
+        threads = [threading.Thread(target=run, args=(target,)) for target in work]
         for thread in threads:
             thread.start()
-        found = [use_in_child(number) for number in range(FORKS)]
+        record_counts = [use_in_child(number) for number in range(FORKS)]
         over.set()
         turns.release(len(threads))
         for thread in threads:
             thread.join()
         assert not errors, errors
         scribes[0].append()
-    return found
+    return record_counts
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("durability", ["commit", "interval"])
 def test_forked_while_threads_write_and_read(fork: Fork, place: Path, tmp_path: Path, durability: str) -> None:
     fork(history.create, place, durability=durability, flush_interval_ms=5, segment_bytes=512 * 1024).result()
-    found = fork(fork_again_and_again, place, tmp_path).result()
-    assert found == sorted(found)
-    assert len(found) == FORKS
+    record_counts = fork(fork_again_and_again, place, tmp_path).result()
+    assert record_counts == sorted(record_counts)
+    assert len(record_counts) == FORKS
     assert prove(fork, place, tmp_path).acknowledged > 5 * FORKS
 
 
@@ -239,10 +240,10 @@ def test_the_parents_locks_outlive_its_child(fork: Fork, board: Board, place: Pa
     until(lambda: board[READY] or not parent.is_running(), "the parent's child")
     fork(history.write, place, 2, tmp_path / "acks-2", 5).result()
     fd = os.open(resolve(place).file, os.O_RDONLY)
-    found = superblock.read(fd, str(place))
+    state = superblock.read(fd, str(place))
     os.close(fd)
-    assert found is not None
-    assert found.state is superblock.SuperblockState.OPEN, "somebody sealed the store while the parent had it open"
+    assert state is not None
+    assert state.state is superblock.SuperblockState.OPEN, "somebody sealed the store while the parent had it open"
     board[GO] = 1
     parent.wait_stopped()
     error = fork(send_in_vain, place).result()
@@ -304,7 +305,7 @@ def test_stores_and_topics_passed_to_multiprocessing(place: Path, method: str) -
         assert [process.exitcode for process in processes] == [0, 0]
         with ProcessPoolExecutor(2, mp_context=context) as pool:
             done = list(pool.map(topic.append, [2, 3, 4], timeout=60))
-        assert {type(one).__name__ for one in done} == {"RecordMetadata"}
+        assert {type(outcome).__name__ for outcome in done} == {"RecordMetadata"}
         topic.append(5, key="five")
         assert sorted(record.value for record in topic.read()) == [0, 1, 2, 3, 4, 5]
         assert store.topics() == ["made-by-a-child", "numbers"]

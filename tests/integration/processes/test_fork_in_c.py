@@ -136,7 +136,7 @@ def test_a_child_does_not_repeat_the_schedule_ids_of_its_parent(fork: Fork, plac
             schedule()
             finish(start_in_c(schedule))
             schedule()
-            assert len({one.schedule_id for one in store.topic("t").scheduled()}) == 3
+            assert len({scheduled.schedule_id for scheduled in store.topic("t").scheduled()}) == 3
 
     fork(parent).result()
 
@@ -281,6 +281,6 @@ def test_uwsgi_serves_a_store_that_was_opened_at_import(tmp_path: Path, options:
             assert len(set(pool.map(get, range(1200)))) > (options[1] != "1")
         with kafkalite.connect(tmp_path / "jobs.klite", read_only=True) as store:
             until(lambda: values(store.topic("later")), "a worker to deliver the scheduled record")
-            found = values(store.topic("jobs", value=str))
-            assert sorted(map(int, found[1:])) == list(range(1200))
+            stored = values(store.topic("jobs", value=str))
+            assert sorted(map(int, stored[1:])) == list(range(1200))
             assert not store.check().problems

@@ -21,14 +21,16 @@ STARTS = (
 )
 SCENARIOS = ("writers", "lock_wait", "waits", "heartbeats", "handles", "reopens", "native_threads", "forks", "keys")
 # A store that is already open keeps its native locks, and blocks while it waits for another process.
-CASES = [(start, one) for start in STARTS for one in SCENARIOS if (start, one) != (PATCHED_LAST, "lock_wait")]
+CASES = [
+    (start, scenario) for start in STARTS for scenario in SCENARIOS if (start, scenario) != (PATCHED_LAST, "lock_wait")
+]
 
 SAMPLE = set(zip(itertools.cycle(STARTS), SCENARIOS))
 """Each start and each scenario at least once."""
 
 
 @pytest.mark.parametrize(
-    ("start", "scenario"), [one if one in SAMPLE else pytest.param(*one, marks=pytest.mark.full) for one in CASES]
+    ("start", "scenario"), [case if case in SAMPLE else pytest.param(*case, marks=pytest.mark.full) for case in CASES]
 )
 def test_greenlets_run_while_kafkalite_waits(tmp_path: Path, start: str, scenario: str) -> None:
     command = [sys.executable, str(APP), str(tmp_path), start, scenario]

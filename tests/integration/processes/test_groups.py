@@ -1,10 +1,10 @@
 """Consumer groups across processes and threads: members that join, leave, are killed and stopped, while producers run.
 
-Who handled what, and when, is kept outside of the store (`AckFile`), a line for each record as its body begins:
+An `AckFile` outside the store gets one line whenever a member starts to process a record:
 
     member, partition, offset, microseconds since boot
 
-What the group itself did is read from its own log: the records of `__consumer_offsets`, frame by frame, replayed.
+The group's own state changes are replayed from the records of `__consumer_offsets`, frame by frame.
 """
 
 import random
@@ -47,7 +47,8 @@ class Tail:
     """The notes, read on from where the last look ended."""
 
     def __init__(self, log: Path) -> None:
-        self._log, self._at = log, 0
+        self._log = log
+        self._at = 0
 
     def __call__(self) -> list[Handled]:
         with self._log.open("rb") as stream:
@@ -76,7 +77,7 @@ def takeovers(fork: Fork, board: Board, scratch: Path, kills: int) -> list[float
     crowd = Crowd(fork, path, log, board, {})
     producer = fork(produce, path, board, 0.002, scratch / "produced")
     crowd.join()
-    found, tail = [], Tail(log)
+    takeover_ms, tail = [], Tail(log)
     until(log.exists, "the first member has begun")
     for _ in range(kills):
         victim = crowd.join()
@@ -98,7 +99,7 @@ def takeovers(fork: Fork, board: Board, scratch: Path, kills: int) -> list[float
             return len(back) == len(mine)
 
         until(is_back, "its partitions are consumed again")
-        found.append((max(back.values()) - killed_at) / 1000)
+        takeover_ms.append((max(back.values()) - killed_at) / 1000)
     board[STOPS] = 1
     counts = producer.result()
     until(lambda: len({(line.partition, line.offset) for line in handled(log)}) >= sum(counts), "all is handled")
@@ -108,7 +109,7 @@ def takeovers(fork: Fork, board: Board, scratch: Path, kills: int) -> list[float
     replayed(path)
     with kafkalite.connect(path) as store:
         assert store.check().ok
-    return found
+    return takeover_ms
 
 
 def show_takeovers(found: list[float]) -> None:
@@ -232,10 +233,10 @@ def assigned(
 
 
 def test_canary_a_partition_with_two_owners_is_seen() -> None:
-    one, gives, other = assigned("one", (0, 1)), assigned("one", (0,), (1,)), assigned("other", (1,))
-    Owners().replay(enumerate([step_of(one), [(one.key(), None)], step_of(other)]))
+    first, gives, other = assigned("one", (0, 1)), assigned("one", (0,), (1,)), assigned("other", (1,))
+    Owners().replay(enumerate([step_of(first), [(first.key(), None)], step_of(other)]))
     with pytest.raises(AssertionError, match="one's and other's"):
-        Owners().replay(enumerate([step_of(one), step_of(gives), step_of(other)]))
+        Owners().replay(enumerate([step_of(first), step_of(gives), step_of(other)]))
 
 
 def test_canary_lost_repeated_and_unordered_records_are_seen() -> None:

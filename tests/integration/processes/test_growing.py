@@ -1,4 +1,4 @@
-"""Topics that grow under several processes at once: one number of partitions in the end, each with a log of its own."""
+"""Several processes add partitions concurrently: all agree on the final count, and each partition has its own log."""
 
 import json
 from contextlib import ExitStack
@@ -40,7 +40,7 @@ def test_processes_that_grow_a_topic_at_once_each_add_their_own(tmp_path: Path, 
         reached = [json.loads(child.wait_for("reached").removeprefix("reached")) for child in children]
         for child in children:
             child.succeed()
-    assert sorted(number for some in reached for number in some) == list(range(2, 40))
+    assert sorted(number for numbers in reached for number in numbers) == list(range(2, 40))
     assert [record.value for record in topic.tail(1)] == [b"%d" % number for number in range(2, 40)]
     logs = [log for name in store.topics() for log in engine_of(store).topic(name).log_ids]
     assert len(set(logs)) == len(logs)

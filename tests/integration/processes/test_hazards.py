@@ -36,11 +36,11 @@ def test_no_file_gets_a_standard_descriptor(fork: Fork, path: Path) -> None:
     """They are closed again before every step on a file."""
 
     def daemon() -> list[str]:
-        found = []
+        problems = []
 
         def close_streams(_step: str = "") -> None:
-            found.extend(misplaced())
-            if not found:
+            problems.extend(misplaced())
+            if not problems:
                 os.closerange(0, 3)
 
         os.closerange(0, 3)
@@ -48,7 +48,7 @@ def test_no_file_gets_a_standard_descriptor(fork: Fork, path: Path) -> None:
         with ManualClock().installed():  # pauses the background threads
             disk.on_fault_point = disk.on_read_fault_point = close_streams
             workload.use_files(path, close_streams)
-        return found
+        return problems
 
     assert fork(daemon).result() == []
 
@@ -145,7 +145,7 @@ def test_journal_and_index_are_mapped_read_only(path: Path) -> None:
         assert list(store.topic("orders").read())
         maps = [line.split() for line in Path("/proc/self/maps").read_text().splitlines() if str(path) in line]
     place = resolve(path)
-    assert {Path(one[-1]) for one in maps if "w" in one[1]} == {place.index_lock, place.run / "page"}
+    assert {Path(mapping[-1]) for mapping in maps if "w" in mapping[1]} == {place.index_lock, place.run / "page"}
 
 
 def test_the_index_does_not_get_uninitialized_memory(path: Path) -> None:

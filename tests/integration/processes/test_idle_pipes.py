@@ -1,4 +1,4 @@
-"""A pipe that a reader has kept belongs to its process."""
+"""An idle wake-up pipe that a reader keeps for reuse belongs to that reader's process."""
 
 import os
 from pathlib import Path

@@ -63,6 +63,6 @@ def test_an_embedded_interpreter_starts_the_one_of_its_environment(tmp_path: Pat
     [("sys.frozen = True", "PyInstaller"), ("sys.exec_prefix = sys.base_exec_prefix = '.'", "set_executable")],
 )
 def test_without_an_interpreter_a_pool_is_refused_and_repair_rebuilds(tmp_path: Path, setup: str, remedy: str) -> None:
-    found = run_embedded(tmp_path, f"sys.executable = './uwsgi'; {setup}")
-    assert remedy in found.pop("pool")
-    assert found == {"repair": "index", "serve": True}
+    report = run_embedded(tmp_path, f"sys.executable = './uwsgi'; {setup}")
+    assert remedy in report.pop("pool")
+    assert report == {"repair": "index", "serve": True}

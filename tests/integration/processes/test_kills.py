@@ -1,4 +1,4 @@
-"""Writers killed at random, a hundred and more of them, while readers follow."""
+"""More than a hundred writers are killed at random, while readers follow the topic."""
 
 import random
 from pathlib import Path

@@ -18,7 +18,9 @@ from tests.integration.processes.conftest import Fork
 from tests.kit.forks import Board, results, until
 from tests.kit.procs import AckFile
 
-REFUSED, GO, READ = 0, 1, 2
+REFUSED = 0
+GO = 1
+READ = 2
 """Cells of the board."""
 
 
@@ -62,9 +64,9 @@ def reader_from_before(path: Path, board: Board) -> int:
         topic = store.topic(history.TOPIC)
         board[READ] = 1
         until(lambda: board[REFUSED], "the refusal")
-        found = sum(1 for _ in topic.read())
+        record_count = sum(1 for _ in topic.read())
         board[READ] = 2
-        return found
+        return record_count
 
 
 @pytest.mark.parametrize("stage", ["write", "index commit"])

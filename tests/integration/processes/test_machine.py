@@ -1,4 +1,4 @@
-"""What the machine does to processes: PID namespaces, a disk that is full, a disk that goes away."""
+"""Processes in PID namespaces, on a full disk, and on a disk that disappears."""
 
 import fcntl
 import os
@@ -74,7 +74,10 @@ def make_room(disk: Path) -> None:
     (disk / "filler").unlink(missing_ok=True)
 
 
-READY, FULL, GO, FREED = 100, 200, 300, 301
+READY = 100
+FULL = 200
+GO = 300
+FREED = 301
 """Cells of the board: FULL + writer once it met the full disk; GO and FREED are for all."""
 
 
@@ -115,7 +118,7 @@ def test_a_disk_that_fills_up_refuses_all_and_loses_nothing(
     follower = fork(history.follow, path, board, 0)
     writers = [fork(write_until_full_and_on, path, writer, tmp_path / f"acks-{writer}", board) for writer in (1, 2, 3)]
     until(
-        lambda: all(board[FULL + writer] or not one.is_running() for writer, one in enumerate(writers, 1)),
+        lambda: all(board[FULL + writer] or not process.is_running() for writer, process in enumerate(writers, 1)),
         "a full disk",
     )
     make_room(small_disk)
@@ -179,10 +182,16 @@ def test_a_disk_full_under_the_index_refuses_all_and_kills_nobody(
     writers = [
         fork(write_into_a_segment_with_room, path, writer, tmp_path / f"acks-{writer}", board) for writer in (1, 2, 3)
     ]
-    until(lambda: all(board[READY + writer] or not one.is_running() for writer, one in enumerate(writers, 1)), "all")
+    until(
+        lambda: all(board[READY + writer] or not process.is_running() for writer, process in enumerate(writers, 1)),
+        "all",
+    )
     fill(small_disk)
     board[GO] = 1
-    until(lambda: all(board[FULL + writer] or not one.is_running() for writer, one in enumerate(writers, 1)), "errors")
+    until(
+        lambda: all(board[FULL + writer] or not process.is_running() for writer, process in enumerate(writers, 1)),
+        "errors",
+    )
     make_room(small_disk)
     board[FREED] = 1
     for writer in writers:

@@ -1,4 +1,4 @@
-"""Readers in processes of their own: woken across processes, killed asleep, at work while segments are begun."""
+"""Readers in separate processes: woken by another process, killed while waiting, and reading while segments roll."""
 
 import random
 import threading
@@ -162,16 +162,17 @@ def test_readers_during_rolls_and_writers_at_work(
 
 def follow_in_threads(path: Path, board: Board) -> list[dict[int, str]]:
     """Several followers in one process."""
-    found: list[dict[int, str]] = []
+    digests: list[dict[int, str]] = []
     wakeup.MAX_SLEEP = 3600.0
     threads = [
-        threading.Thread(target=lambda cell=cell: found.append(history.follow(path, board, cell))) for cell in range(3)
+        threading.Thread(target=lambda cell=cell: digests.append(history.follow(path, board, cell)))
+        for cell in range(3)
     ]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return found
+    return digests
 
 
 def test_followers_in_threads_of_one_process(fork: Fork, board: Board, place: Path, tmp_path: Path) -> None:
@@ -180,9 +181,9 @@ def test_followers_in_threads_of_one_process(fork: Fork, board: Board, place: Pa
     asleep(place, 3)
     fork(history.write, place, 1, tmp_path / "acks-1", 50).result()
     fork(history.stop_followers, place).result()
-    found = followers.result()
+    digests = followers.result()
     proof = fork(history.prove, place, [tmp_path / "acks-1"]).result()
-    assert found == [proof.digests] * 3
+    assert digests == [proof.digests] * 3
 
 
 def hold_a_snapshot(path: Path, board: Board) -> None:

@@ -1,8 +1,8 @@
 """Share groups under SIGKILL: workers that restart, poison records, and a kill at every step of a member.
 
-Who took what, and when, is kept outside of the store (`AckFile`), one line for each delivery and each end of one:
+An `AckFile` outside the store gets one line for each delivery and each acknowledgment:
 
-    pid, what (0 taken, 1 accepted, 2 released), partition, offset, delivery count, microseconds since boot
+    pid, event (0 acquired, 1 accepted, 2 released), partition, offset, delivery count, microseconds since boot
 """
 
 import os
@@ -69,10 +69,10 @@ def work(path: Path, log: Path, seed: int) -> int:
 
 def read(log: Path) -> dict[tuple[int, int], list[tuple[int, int, int, int]]]:
     """By partition and offset what happened, in order: when, what, who, and the delivery count."""
-    found: dict[tuple[int, int], list[tuple[int, int, int, int]]] = defaultdict(list)
+    by_record: dict[tuple[int, int], list[tuple[int, int, int, int]]] = defaultdict(list)
     for pid, what, partition, offset, count, at in AckFile(log).read():
-        found[partition, offset].append((at, what, pid, count))
-    return {place: sorted(events) for place, events in found.items()}
+        by_record[partition, offset].append((at, what, pid, count))
+    return {place: sorted(events) for place, events in by_record.items()}
 
 
 def assert_one_at_a_time(log: Path, deaths: dict[int, int]) -> Counter[int]:
@@ -157,8 +157,11 @@ def two_have_the_same(log: Path) -> bool:
 
 def dead_letters(path: Path) -> list[tuple[int, int]]:
     with kafkalite.connect(path) as store:
-        found = [dict(record.headers) for record in store.topic("dead").read()]
-    return [(int(one["_dlq.errors.partition"] or 0), int(one["_dlq.errors.offset"] or 0)) for one in found]
+        letter_headers = [dict(record.headers) for record in store.topic("dead").read()]
+    return [
+        (int(headers["_dlq.errors.partition"] or 0), int(headers["_dlq.errors.offset"] or 0))
+        for headers in letter_headers
+    ]
 
 
 def work_until_poison(path: Path, log: Path) -> None:

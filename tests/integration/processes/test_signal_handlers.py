@@ -88,7 +88,7 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
     ):
         topic = store.topic("t")
         producer.send(topic, b"before").result()
-        reader, found = topic.batches(), []
+        reader, outcomes = topic.batches(), []
         calls = [
             lambda: topic.append(b"handler"),
             lambda: topic.append_many([b"handler"]),
@@ -99,26 +99,26 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
             lambda: next(reader),
             *(producer.flush, transaction.commit, topic.end_offsets, store.topics, group.commit, group.poll),
         ]
-        handle(lambda: found.extend(map(outcome, calls)))
+        handle(lambda: outcomes.extend(map(outcome, calls)))
         interrupt_in("commit_all", "_finish")  # the accelerator calls only the latter
         assert topic.append(b"interrupted").offset == 1
-        assert found == [InterruptedCallError] * len(calls)
+        assert outcomes == [InterruptedCallError] * len(calls)
     assert values(target) == [b"before", b"interrupted"]
 
 
 def test_a_handler_that_deletes_its_arguments_is_recognized(tmp_path: Path, handle: Handle) -> None:
-    found = []
+    outcomes = []
 
     def handler(number: int, frame: object) -> None:
         del number, frame
-        found.append(outcome(store.topics))
+        outcomes.append(outcome(store.topics))
 
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
         signal.signal(signal.SIGUSR1, handler)
         interrupt_at("write")
         topic.append(b"v")
-    assert found == [InterruptedCallError]
+    assert outcomes == [InterruptedCallError]
 
 
 def test_user_code_and_handlers_that_interrupt_it_may_call_anything(target: Path | str, handle: Handle) -> None:
@@ -249,13 +249,13 @@ def test_close_ends_a_send_many_of_an_endless_iterable(target: Path | str, handl
 
 
 def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle: Handle) -> None:
-    found = []
+    outcomes = []
     with kafkalite.connect(tmp_path / "s.klite") as store, store.share_group("g", [store.topic("t")]) as group:
         store.topic("t").append(b"v")
-        handle(lambda: found.extend(map(outcome, (group.commit, group.close))))
+        handle(lambda: outcomes.extend(map(outcome, (group.commit, group.close))))
         interrupt_in("commit_all")
         assert outcome(group.poll) in (list, ClosedError)
-        assert found == [InterruptedCallError, type(None)]
+        assert outcomes == [InterruptedCallError, type(None)]
         assert outcome(group.poll) is ClosedError
         with store.share_group("g", ["t"]) as other:
             assert [record.value for record in other.records(until="end")] == [b"v"]

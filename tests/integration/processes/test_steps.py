@@ -1,9 +1,9 @@
-"""SIGKILL at every step in turn: of appends that roll, of flushes, of creation, of closing, of recovery.
+"""SIGKILL at every step of appends that roll a segment, flushes, creation, closing and recovery.
 
-A child counts its steps (`disk.on_fault_point`) and kills itself at number 1, then another in a fresh store at
-number 2, and so on until one runs through. After each, another process opens the store, which finds what a crash of a
-process left, proves it, appends to it; then the index is thrown away and what a rebuild makes of the journal is
-proved as well: frames that were written and never committed must not come to life beside those that took their place.
+A child counts its steps (`disk.on_fault_point`) and kills itself at step 1. The next child does so at step 2, in a
+fresh store, and so on until one completes. After each kill, another process opens the store, verifies it and appends to
+it. Then the index is deleted, and the rebuilt store is verified too: frames that were written but never committed must
+not reappear next to those that replaced them.
 """
 
 import os

@@ -1,6 +1,6 @@
-"""Transactions and processes: a pipeline killed at every step of its commits, and at random; fork.
+"""Transactions and processes: a pipeline that is killed at every step of its commits and at random, and forks.
 
-Whatever is killed when, the output topic equals the serial result exactly, in order.
+Regardless of the kills, the output topic must equal the result of a serial run, in the same order.
 """
 
 # ruff: noqa: SIM117  (a block in a block says what is in what)
@@ -51,10 +51,10 @@ def pipeline(
             begins()
             while True:
                 with producer.transaction(group) as tx:
-                    found = list(group.records(until="end", max_records=at_a_time))
-                    for record in found:
+                    records = list(group.records(until="end", max_records=at_a_time))
+                    for record in records:
                         tx.send("out", b"%d" % int(record.value) ** 2, partition=record.partition)
-                if not found and until_end:
+                if not records and until_end:
                     disk.on_fault_point = None
                     return
 
@@ -81,8 +81,8 @@ def verify(path: Path, partitions: int, count: int) -> None:
 def prove(path: Path, partitions: int, count: int) -> None:
     with kafkalite.connect(path) as store:
         for number in range(partitions):
-            found = [record.value for record in store.topic("out").read(number)]
-            assert found == [b"%d" % value**2 for value in range(count)], f"partition {number}: {Counter(found)}"
+            squares = [record.value for record in store.topic("out").read(number)]
+            assert squares == [b"%d" % value**2 for value in range(count)], f"partition {number}: {Counter(squares)}"
         assert store.check().ok
 
 
@@ -136,17 +136,17 @@ def written(path: Path) -> int:
 
 
 def in_child(tx: Any, topic: Any, delivery: Any) -> str:
-    found = []
+    outcomes = []
     for call in (lambda: tx.send(topic, b"x"), tx.abort, tx.__enter__, delivery.result):
         try:
             call()
         except ForkedError:
-            found.append("forked")
+            outcomes.append("forked")
     tx.__exit__(None, None, None)
     tx.close()
     with topic._store.transaction() as mine:
         mine.send(topic, b"child")
-    return ",".join(found)
+    return ",".join(outcomes)
 
 
 def test_transaction_raises_in_a_forked_child_and_its_exit_does_nothing(
@@ -170,9 +170,9 @@ def take_and_die(path: Path) -> None:
 
 def next_offset(path: Path) -> int:
     with kafkalite.connect(path) as store, store.consumer_group("g", ["in"], **MANUAL) as group:
-        found = group.poll(timeout=60, max_records=1)
+        records = group.poll(timeout=60, max_records=1)
         assert store.check().ok
-    return found[0].offset
+    return records[0].offset
 
 
 def test_killed_member_without_auto_commit_gets_no_offsets_committed(fork: Fork, scratch: Path) -> None:

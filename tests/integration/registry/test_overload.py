@@ -1,4 +1,4 @@
-"""A compatibility check that would take minutes is given up, so that the registry serves others again."""
+"""A compatibility check that would take minutes is aborted, so that the registry can serve other clients."""
 
 import json
 import urllib.error
@@ -25,7 +25,12 @@ def properties(each: Any) -> Any:
 SCHEMAS = {
     "AVRO": (avro(10_000), avro(9999)),
     "JSON": (
-        {"properties": {f"p{number}": {"enum": [f"{number}-{each}" for each in range(20)]} for number in range(3000)}},
+        {
+            "properties": {
+                f"p{number}": {"enum": [f"{number}-{field_number}" for field_number in range(20)]}
+                for number in range(3000)
+            }
+        },
         properties({"$ref": "#/$defs/e"}) | {"$defs": {"e": {"anyOf": [*({"const": n} for n in range(9000)), True]}}},
     ),
 }

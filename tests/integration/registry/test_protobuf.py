@@ -92,7 +92,7 @@ def test_a_map_as_the_java_client_writes_it(client: SchemaRegistryClient) -> Non
     entry = "message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; }"
     java = f"{PROTO3} message M {{ repeated .M.TagsEntry tags = 1; {entry} }}"
     python = descriptor(PROTO3 + "message M { map<string, int32> tags = 1; }")
-    assert len({client.register_schema("s", Schema(each, "PROTOBUF")) for each in (java, python)}) == 1
+    assert len({client.register_schema("s", Schema(text, "PROTOBUF")) for text in (java, python)}) == 1
 
 
 def test_text_from_confluents_registry_is_used(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
@@ -131,7 +131,8 @@ def test_invalid_and_hostile_text_is_refused(client: SchemaRegistryClient, tmp_p
 
 
 def test_a_damaged_descriptor_is_refused_or_usable(seed: int) -> None:
-    generator, refused = random.Random(seed), 0
+    generator = random.Random(seed)
+    refused = 0
 
     def parse(data: bytes | bytearray) -> Any:
         return schema.from_request(

@@ -114,7 +114,9 @@ def generate_query(chance: random.Random, *, is_table: bool, partitions: int, ma
     join = "" if is_table or chance.random() < 0.8 else f"{chance.choice(['', 'LEFT'])} JOIN cities ON k = cities._key"
     skips = may_skip and not join and chance.random() < 0.25
     filters = [] if skips else chance.sample(FILTERS, chance.choice([0, 0, 1, 1, 2]))
-    where = "WHERE " + chance.choice([" AND ", " OR "]).join(f"({one})" for one in filters) if filters else ""
+    where = (
+        "WHERE " + chance.choice([" AND ", " OR "]).join(f"({condition})" for condition in filters) if filters else ""
+    )
     cities = ["city"] * bool(join)
     if chance.random() < 0.3:
         items = chance.sample(SCALARS, chance.randint(1, 3)) + cities + ["c::INTEGER"] * skips
@@ -153,7 +155,10 @@ def reference_database() -> duckdb.DuckDBPyConnection:
 def reference(query: Query, rows: list[dict[str, Any]], *, is_table: bool) -> list[tuple[Any, ...]]:
     """Return the plain query's result over these records."""
     database = reference_database()
-    query = replace(query, items=[re.sub(r"(\w+)_by_offset\((\w)(, false)?\)", by_sorting, one) for one in query.items])
+    query = replace(
+        query,
+        items=[re.sub(r"(\w+)_by_offset\((\w)(, false)?\)", by_sorting, expression) for expression in query.items],
+    )
     columns = TYPES | {"_key": "VARCHAR", "_partition": "INT", "_offset": "BIGINT", "ms": "BIGINT", "dead": "BOOLEAN"}
     database.register("texts", pa.table({"text": pa.array(map(json.dumps, rows), pa.string())}))
     typed = ", ".join(f"(text->>'{name}')::{kind} AS {name}" for name, kind in columns.items())
@@ -262,10 +267,10 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
                     run.step()
         (group,) = store.admin.groups()
         if not (run.lag and query.is_final and case.topic.partition_count > 1):  # then windows close later
-            ends = {one.partition: one.committed or 0 for one in group.partitions}
-            found, expected = case.applied(), case.expected(ends)
-            is_pending = run.lag and query.groups == [] and not run.counts["read"] and not found
-            assert is_pending or found == expected, f"seed {seed}: {statement}\n{found}\n{expected}"
+            ends = {partition.partition: partition.committed or 0 for partition in group.partitions}
+            actual, expected = case.applied(), case.expected(ends)
+            is_pending = run.lag and query.groups == [] and not run.counts["read"] and not actual
+            assert is_pending or actual == expected, f"seed {seed}: {statement}\n{actual}\n{expected}"
         if not run.lag and not query.skips and chance.random() < 0.2:
             store.compact()
     assert not run.lag

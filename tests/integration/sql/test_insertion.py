@@ -69,8 +69,8 @@ def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: i
         catch_up(store, TOTALS)
         expected = [record.value for record in orders.read()]
         large = store.topic("large", value=kafkalite.JSON)
-        wanted = Counter((value["item"], value["amount"]) for value in expected if value["amount"] > 50)
-        assert Counter((record.value["item"], record.value["amount"]) for record in large.read()) == wanted
+        expected_counts = Counter((value["item"], value["amount"]) for value in expected if value["amount"] > 50)
+        assert Counter((record.value["item"], record.value["amount"]) for record in large.read()) == expected_counts
         totals = {key: (value["n"], value["total"]) for key, value in latest(store, "totals").items()}
         counts = Counter(value["item"] for value in expected)
         sums = {item: sum(value["amount"] for value in expected if value["item"] == item) for item in items}

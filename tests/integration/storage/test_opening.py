@@ -130,10 +130,10 @@ def test_a_reader_without_locks_notices_a_writer(public_path: Path) -> None:
 
     def look_twice() -> list[bytes | None]:
         with kafkalite.connect(public_path, read_only=True) as store:
-            found = values(store)
+            before = values(store)
             os.write(opened[1], b"x")
             os.read(written[0], 1)
-            return found + values(store)
+            return before + values(store)
 
     pid = os.fork()
     if not pid:

@@ -16,7 +16,9 @@ from tests.unit.system.kit import use_everything
 
 __all__ = ["fork"]  # fixtures
 pytestmark = pytest.mark.needs("root")
-ANN, BOB, TEAM = 4001, 4002, 4100
+ANN = 4001
+BOB = 4002
+TEAM = 4100
 Fork = Callable[..., Forked]
 
 
@@ -44,7 +46,7 @@ def append(user: int, path: Path) -> int:
 
 
 def owners(directory: Path) -> set[tuple[int, int]]:
-    return {(found.st_uid, found.st_gid) for found in (path.lstat() for path in directory.rglob("*"))}
+    return {(status.st_uid, status.st_gid) for status in (path.lstat() for path in directory.rglob("*"))}
 
 
 @pytest.mark.parametrize("name", ["s.klite", "s"])
@@ -81,9 +83,9 @@ def test_the_owner_replaces_an_index_that_belongs_to_root(home: Path, fork: Fork
 def test_two_users_of_a_group_share_a_store(home: Path, fork: Fork, name: str) -> None:
     path, board = home / name, Board()
     fork(append, ANN, path).result()
-    for one in [path, *path.glob("*")]:
-        os.chown(one, -1, TEAM)
-        one.chmod(0o770 if one.is_dir() else 0o660)
+    for entry in [path, *path.glob("*")]:
+        os.chown(entry, -1, TEAM)
+        entry.chmod(0o770 if entry.is_dir() else 0o660)
 
     def consume_to(user: int, end: int) -> None:
         become(user)

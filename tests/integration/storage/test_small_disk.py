@@ -58,8 +58,8 @@ def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[s
         kills += 1
     with kafkalite.connect(path) as store:
         assert store.check().ok
-        assert [int(one.value) for one in store.topic("permanent").read()][:kept] == [*range(kept)]
-        offsets = [one.offset for one in store.topic("readings").read()]
+        assert [int(record.value) for record in store.topic("permanent").read()][:kept] == [*range(kept)]
+        offsets = [record.offset for record in store.topic("readings").read()]
         assert offsets == [*range(offsets[0], offsets[-1] + 1)]
         assert (len(offsets) > 90_000, offsets[-1] + 1 >= records) == (True, True)
     return {"records": records, "kills": kills, "used": used, "length": length}
@@ -68,9 +68,9 @@ def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[s
 @pytest.mark.parametrize("name", LAYOUTS)
 @pytest.mark.parametrize("megabytes", [pytest.param(1000, marks=pytest.mark.full)])
 def test_a_gigabyte_passes_through_a_bounded_store(tmp_path: Path, name: str, megabytes: int, seed: int) -> None:
-    found = pass_through(tmp_path, name, megabytes, seed)
-    print(found)
-    assert max(found["used"], found["length"]) <= BOUND
+    summary = pass_through(tmp_path, name, megabytes, seed)
+    print(summary)
+    assert max(summary["used"], summary["length"]) <= BOUND
 
 
 @in_mount_namespace

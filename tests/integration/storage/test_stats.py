@@ -25,11 +25,11 @@ def test_stats_count_all_processes(path: Path) -> None:
             with child:
                 child.succeed()
         topic.append_many([b"x"] * 40, keys=[b"%d" % number for number in range(40)])
-        found = store.admin.stats()
-        assert found.records - before.records == 100
-        assert found.commits - before.commits == 61
-        assert found.batches - before.batches == 63
-        assert before.flushes < found.flushes <= before.flushes + 61
-        assert found.flush_seconds > before.flush_seconds
-        assert (found.topics, found.partitions, found.unpublished_bytes) == (1, 3, 0)
+        after = store.admin.stats()
+        assert after.records - before.records == 100
+        assert after.commits - before.commits == 61
+        assert after.batches - before.batches == 63
+        assert before.flushes < after.flushes <= before.flushes + 61
+        assert after.flush_seconds > before.flush_seconds
+        assert (after.topics, after.partitions, after.unpublished_bytes) == (1, 3, 0)
         assert store.check().ok

@@ -81,10 +81,10 @@ class State:
 
 
 def by_key(pairs: Iterable[Pair]) -> dict[bytes | None, list[bytes | None]]:
-    found = defaultdict(list)
+    grouped = defaultdict(list)
     for key, value in pairs:
-        found[key].append(value)
-    return dict(found)
+        grouped[key].append(value)
+    return dict(grouped)
 
 
 def pairs_of(store: kafkalite.Store, name: str) -> list[Pair]:
@@ -95,7 +95,9 @@ class Round:
     """One store, from empty to its final comparison."""
 
     def __init__(self, seed: int, folder: Path, counts: Counter[str]) -> None:
-        self.random, self.folder, self.counts = random.Random(seed), folder, counts
+        self.random = random.Random(seed)
+        self.folder = folder
+        self.counts = counts
         self.pace = random.Random(seed)
         """The readers' choices, whose number depends on how records are batched."""
         self.updates = random.Random(seed)
@@ -104,7 +106,8 @@ class Round:
         """The choices of the event store."""
         self.has_share_group = seed % 3 == 0
         """The share group reads only partition 0, so such a round has no repartitions."""
-        self.state, self.serial = State(), 0
+        self.state = State()
+        self.serial = 0
         self.backup: tuple[Path, State] | None = None
         self.may_conflict: set[str] = set()
         """Topics whose logs were replaced since the mirror last ran."""
@@ -192,14 +195,14 @@ class Round:
             state.last_batches[name, number] = raw
 
     def claim(self, who: str) -> None:
-        found = self.logs.transactions.claim(who, 900_000, None)
-        self.state.producers[who] = TransactionalProducer(who, found.producer_id, found.epoch)
+        claimed = self.logs.transactions.claim(who, 900_000, None)
+        self.state.producers[who] = TransactionalProducer(who, claimed.producer_id, claimed.epoch)
         self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who, ()), False)
 
     def end(self, who: str, *, is_commit: bool) -> None:
         if who in self.state.pending:
-            found = self.logs.transactions.end(self.state.producers[who], is_commit=is_commit, gets_epoch=who == "v2")
-            self.state.producers[who] = TransactionalProducer(who, found.producer_id, found.epoch)
+            ended = self.logs.transactions.end(self.state.producers[who], is_commit=is_commit, gets_epoch=who == "v2")
+            self.state.producers[who] = TransactionalProducer(who, ended.producer_id, ended.epoch)
             self.state.outcomes |= dict.fromkeys(self.state.pending.pop(who), is_commit)
 
     def update_counters(self) -> None:
@@ -213,8 +216,8 @@ class Round:
             is_stale = rival in (read, written) and (rival in counters or rival_value is not None)
             try:
                 with self.store.transaction() as transaction:
-                    found = [transaction.get(topic, key) for key in (read, written)]
-                    assert [one and one.value for one in found] == [before.get(read), before.get(written)]
+                    records = [transaction.get(topic, key) for key in (read, written)]
+                    assert [record and record.value for record in records] == [before.get(read), before.get(written)]
                     total = 1 + before.get(read, 0) + before.get(written, 0)
                     transaction.send(topic, total, key=written)
                     topic.append(rival_value, key=rival)
@@ -248,7 +251,7 @@ class Round:
                 state.events += new
             elif draw < 0.8:
                 assert topic.delete_key(key) == len(values)
-                state.projected -= sum(one == key for one, _ in state.events[: state.projected])
+                state.projected -= sum(event_key == key for event_key, _ in state.events[: state.projected])
                 state.events = [pair for pair in state.events if pair[0] != key]
                 self.counts["deleted keys"] += 1
             elif draw < 0.9:
@@ -257,9 +260,9 @@ class Round:
                 self.counts.update({"merged batches": report.merged, "purges": purges})
             else:
                 with self.store.consumer_group("projection", topic) as group:
-                    found = [(record.key, record.value) for record in group.records(until="end", max_records=5)]
-                assert found == state.events[state.projected :][:5]
-                state.projected += len(found)
+                    projected = [(record.key, record.value) for record in group.records(until="end", max_records=5)]
+                assert projected == state.events[state.projected :][:5]
+                state.projected += len(projected)
         assert pairs_of(self.store, "events") == self.fetch("events", 0, {0: 0}) == state.events
         rows = self.store.sql("SELECT _value_bytes FROM events WHERE _key = ? ORDER BY _offset", [key.decode()])
         assert [value for (value,) in rows] == by_key(state.events).get(key, [])
@@ -339,10 +342,10 @@ class Round:
 
     def check(self, name: str, pairs: list[Pair], *, is_whole: bool) -> None:
         """Compare what a reader has got with the model. Unless `is_whole`, the last records may be missing."""
-        found, wanted = by_key(pairs), by_key(self.committed(name))
+        actual, expected = by_key(pairs), by_key(self.committed(name))
         assert {pair for pair in pairs if pair[1]} <= set(self.committed(name)), "a record is not committed"
-        for key, values in wanted.items():
-            has = found.get(key, [])
+        for key, values in expected.items():
+            has = actual.get(key, [])
             if name == "log":
                 assert has == (values if is_whole else values[: len(has)]), key
             elif is_whole:
@@ -366,15 +369,15 @@ class Round:
 
     def fetch(self, name: str, number: int, positions: dict[int, int]) -> list[Pair]:
         """Fetch committed records as a Kafka client does, and advance the position."""
-        topic, found = engine_of(self.store).topic(name), list[Pair]()
+        topic, pairs = engine_of(self.store).topic(name), list[Pair]()
         while True:
-            wanted = FetchRange(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
-            (got,) = self.logs.fetch([wanted], 10**7, reads_committed=True)
+            fetch_range = FetchRange(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
+            (got,) = self.logs.fetch([fetch_range], 10**7, reads_committed=True)
             if not isinstance(got, FetchedPartition):
                 raise got
             if not got.batches:
-                return found
-            aborted, hidden = sorted(got.aborted, key=lambda one: one.first_offset), set()
+                return pairs
+            aborted, hidden = sorted(got.aborted, key=lambda transaction: transaction.first_offset), set()
             for raw in got.batches:
                 header = envelope.parse(raw)
                 while aborted and aborted[0].first_offset <= header.last_offset:
@@ -384,7 +387,7 @@ class Round:
                 elif not (header.is_transactional and header.producer_id in hidden):
                     columns = batches.decode(memoryview(raw))[1]
                     rows = zip(columns.offsets, columns.keys, columns.values, strict=True)
-                    found += [(key, value) for offset, key, value in rows if offset >= positions[number]]
+                    pairs += [(key, value) for offset, key, value in rows if offset >= positions[number]]
                 positions[number] = header.last_offset + 1
             # As in Kafka, a reader misses a tombstone if it takes longer than `delete_retention_ms`.
             if self.pace.random() < 0.02 and topic.settings["delete_retention_ms"]:
@@ -396,7 +399,9 @@ class Round:
         if state.is_stale:
             topic = engine_of(self.store).topic("log")
             outcomes = self.logs.fetch([FetchRange(topic, *place, 1) for place in state.positions.items()], 1)
-            assert all(isinstance(one, OffsetOutOfRangeError | UnknownPartitionError) for one in outcomes), outcomes
+            assert all(isinstance(outcome, OffsetOutOfRangeError | UnknownPartitionError) for outcome in outcomes), (
+                outcomes
+            )
             state.positions, state.fetched, state.is_stale = {}, [], False
             self.counts["resets of the assigned consumer"] += 1
         state.positions = state.positions or self.store.topic("log").beginning_offsets()
@@ -460,10 +465,11 @@ class Round:
 
     def share(self, fetches: int) -> None:
         """A Kafka client of a share group takes records, accepts most, and leaves."""
-        engine, idle = engine_of(self.store), 0
+        engine = engine_of(self.store)
+        idle = 0
         settings = {"group_share_record_lock_duration_ms": 600_000, "group_share_delivery_count_limit": 1000}
         member = ServedMember(engine, self.logs, ("workers", "m"), Client("c", "/h"), settings)
-        topics = {one.topic_id: one for one in map(engine.topic, TOPICS)}
+        topics = {topic_state.topic_id: topic_state for topic_state in map(engine.topic, TOPICS)}
         member.enter(TOPICS)
 
         def find(_: str | None, topic_id: bytes) -> Any:
@@ -471,16 +477,18 @@ class Round:
 
         while fetches and idle < 12:
             sizes = self.pace.choice([3, 50]), self.pace.choice([200, 10**6])
-            taken = member.take(find, [(one, 0) for one in topics], *sizes, fills_batch=fetches % 2 == 0).taken
+            taken = member.take(
+                find, [(topic_state, 0) for topic_state in topics], *sizes, fills_batch=fetches % 2 == 0
+            ).taken
             fetches, idle = fetches - 1, 0 if taken else idle + 1
-            for place, one in taken.items():
+            for place, fetched in taken.items():
                 acknowledge_type = AcknowledgeType.ACCEPT if self.pace.random() < 0.8 else AcknowledgeType.RELEASE
-                for columns in (batches.decode(memoryview(raw))[1] for raw in one.batches):
+                for columns in (batches.decode(memoryview(raw))[1] for raw in fetched.batches):
                     for offset, value in zip(columns.offsets, columns.values, strict=True):
-                        if value and any(run.first <= offset <= run.last for run in one.acquired):
+                        if value and any(run.first <= offset <= run.last for run in fetched.acquired):
                             assert self.state.outcomes[json.loads(value)["n"]]
                             assert value not in self.state.accepted
                             self.state.accepted.update([value] if acknowledge_type is AcknowledgeType.ACCEPT else [])
-                said = [Acknowledgement(run.first, run.last, acknowledge_type) for run in one.acquired]
+                said = [Acknowledgement(run.first, run.last, acknowledge_type) for run in fetched.acquired]
                 assert member.acknowledge(find, {place: said}) == {}
         member.end()

@@ -1,4 +1,4 @@
-"""A few rounds of the model of features together. `tests/soak/stress` runs it for minutes."""
+"""A few rounds of the model that combines all features. `tests/soak/stress` runs it for minutes."""
 
 from collections import Counter
 from pathlib import Path

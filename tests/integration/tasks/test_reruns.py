@@ -1,4 +1,4 @@
-"""A task's code is repeated only if it must be, and never beside its first copy."""
+"""A task is rerun only when necessary, and never while its first run is still in progress."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""The least rights for tasks, as the reference lists them: together they suffice, and each one is needed."""
+"""The minimal permissions for tasks, as the reference lists them: together they suffice, and each one is needed."""
 
 import os
 import runpy

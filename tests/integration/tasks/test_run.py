@@ -140,7 +140,7 @@ def test_async_tasks_share_a_loop_and_a_pool_runs_only_its_queues(shop: Any, tmp
     other = shop.hang.using(priority=1).enqueue()
     with pool(tmp_path, "--concurrency", "5", "--queue", "default") as command:
         results = [shop.meet.enqueue() for _ in range(5)]
-        assert sorted(one.get(procs.PATIENCE_S) for one in results) == list(range(5))
+        assert sorted(result.get(procs.PATIENCE_S) for result in results) == list(range(5))
         command.signal(signal.SIGTERM)
         command.succeed()
     assert other.state.started_at is None

@@ -1,4 +1,4 @@
-"""Handlers that kill or outlive their pool, or start processes. Each has a twin that is `async def`."""
+"""Handlers that kill or outlive their pool, or start processes. Each also has an `async def` version."""
 
 import asyncio
 import ctypes

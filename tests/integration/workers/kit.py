@@ -26,7 +26,7 @@ def run(store: kafkalite.Store, handler: Any, *, is_queue: bool, attempts: int =
 
 
 def letters(store: kafkalite.Store) -> dict[bytes | None, str]:
-    return {one.value: headers(one).get("message", "") for one in store.topic("dead").read()}
+    return {letter.value: headers(letter).get("message", "") for letter in store.topic("dead").read()}
 
 
 def headers(letter: kafkalite.Record[Any, Any]) -> dict[str, str]:

@@ -73,7 +73,7 @@ def test_handlers_use_the_store_that_the_lifespan_opened(
     fill(store, [b"a", b"b"], [b"c"])
     run(store, handlers.copy, is_queue=is_queue, concurrency=4, lifespan=handlers.store_lifespan)
     with kafkalite.connect(tmp_path / "out.klite") as out:
-        assert sorted(one.value or b"" for one in out.topic("out").read()) == [b"a", b"b", b"c"]
+        assert sorted(record.value or b"" for record in out.topic("out").read()) == [b"a", b"b", b"c"]
     assert values("closed") == ["store"]
 
 

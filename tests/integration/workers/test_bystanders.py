@@ -33,7 +33,7 @@ def test_a_revoked_partition_with_a_long_record_stops_no_other(store: kafkalite.
             (tmp_path / "release").touch()
             while not (polled := other.poll(timeout=0)):
                 yield
-            assert [one.value for one in polled] == [b"after"]
+            assert [record.value for record in polled] == [b"after"]
             assert values("began") == values("handled")[::-1] == ["gate", "a"]
         group.stop()
 
@@ -56,7 +56,9 @@ def test_prefetched_jobs_keep_their_deliveries(store: kafkalite.Store, poison: b
 def test_a_dead_letter_names_the_exception_that_ended_its_worker(store: kafkalite.Store, handler: Any) -> None:
     fill(store, [b"quit", b"interrupt"])
     run(store, handler, is_queue=True, attempts=2)
-    assert {one.error: "in _act" in (one.traceback or "") for one in kafkalite.dead_letters(store, "dead")} == {
+    assert {
+        letter.error: "in _act" in (letter.traceback or "") for letter in kafkalite.dead_letters(store, "dead")
+    } == {
         "failed at delivery 2 of 2 with SystemExit: bad config": True,
         "failed at delivery 2 of 2 with KeyboardInterrupt": True,
     }

@@ -39,7 +39,7 @@ def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest
         b"never": "DoNotRetry: declined; KeyError: 'x'",
         b"later": "RetryAfter: 0.02 s; RetryAfter: 0.07 s",
     }
-    fill(store, *([one] for one in expected))
+    fill(store, *([value] for value in expected))
     status = run(store, handlers.fails_oddly, is_queue=False, attempts=2, concurrency=6, job_timeout=0.2)
     assert {
         value: text.partition("recently ")[2].removeprefix("with ") for value, text in letters(store).items()
@@ -97,8 +97,8 @@ def test_any_failure_of_any_record_becomes_a_dead_letter(store: kafkalite.Store,
     largest = b"bad-".ljust(1 << 20, b"x")
     fill(store, [b"surrogate", b"mute", b"huge", b"later", largest, b"a"]).alter(retention_ms=3_600_000)
     status = run(store, handlers.odd_failures, is_queue=is_queue, attempts=2)
-    found = letters(store)
-    assert (values("handled"), status.restarts, len(found), len(found[b"huge"])) == (["a"], 0, 5, 4096)
-    assert found[b"surrogate"].endswith("ValueError: ann \\ud83d")
-    assert found[b"mute"].endswith("with _MuteError")
-    assert found[b"later"].endswith("7200 s; the topic's retention would remove it before its next attempt")
+    dead = letters(store)
+    assert (values("handled"), status.restarts, len(dead), len(dead[b"huge"])) == (["a"], 0, 5, 4096)
+    assert dead[b"surrogate"].endswith("ValueError: ann \\ud83d")
+    assert dead[b"mute"].endswith("with _MuteError")
+    assert dead[b"later"].endswith("7200 s; the topic's retention would remove it before its next attempt")

@@ -50,7 +50,9 @@ def test_a_time_limit_is_reported_by_name_before_the_kill(
     assert reported == ["job slow"]
     assert "job slow" in names
     assert "job slow timed out after its time limit of 0.2 s" in caplog.text
-    assert not any("offset" in one.getMessage() for one in caplog.records if one.name == "kafkalite.workers")
+    assert not any(
+        "offset" in log_record.getMessage() for log_record in caplog.records if log_record.name == "kafkalite.workers"
+    )
 
 
 @both_kinds

@@ -38,7 +38,7 @@ def _event_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def committed(store: kafkalite.Store, group_id: str = "g") -> list[int | None]:
-    return [one.committed for one in describe_group(engine_of(store), group_id).partitions]
+    return [partition.committed for partition in describe_group(engine_of(store), group_id).partitions]
 
 
 def test_several_processes_share_the_partitions_and_each_record_is_handled_once(store: kafkalite.Store) -> None:
@@ -71,7 +71,7 @@ def test_static_members_get_names_of_their_own(store: kafkalite.Store) -> None:
     fill(store, [b"a"], [b"b"])
     store.consumer_group("g", "jobs", group_instance_id="here").run(handlers.handle, workers=2, until="end")
     assert sorted(values("handled")) == ["a", "b"]
-    assert {one.instance_id for one in describe_group(engine_of(store), "g").members} == {"here-1", "here-2"}
+    assert {member.instance_id for member in describe_group(engine_of(store), "g").members} == {"here-1", "here-2"}
 
 
 def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(store: kafkalite.Store) -> None:
@@ -95,9 +95,9 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
         True,
         ("trace", b"\x00\xff"),
     )
-    found = headers(letter)
-    assert "in fail_at_bad" in found.pop("traceback")
-    assert found == {
+    letter_headers = headers(letter)
+    assert "in fail_at_bad" in letter_headers.pop("traceback")
+    assert letter_headers == {
         "topic": "jobs", "partition": "0", "offset": "1", "group": "g", "delivery.count": "2",
         "message": "failed 2 times, most recently with ValueError: this one is bad",
     }  # fmt: skip
@@ -255,12 +255,14 @@ def test_worker_killed_between_records_is_restarted(store: kafkalite.Store) -> N
     killed: list[int] = []
 
     def watch(status: PoolStatus) -> None:
-        (one,) = status.workers
-        if not killed and one.handled == 1 and one.pid is not None and committed(store) == [1]:  # it waits for more
-            killed.append(one.pid)
-            os.kill(one.pid, KILL)
+        (worker,) = status.workers
+        if (
+            not killed and worker.handled == 1 and worker.pid is not None and committed(store) == [1]
+        ):  # it waits for more
+            killed.append(worker.pid)
+            os.kill(worker.pid, KILL)
             topic.append(b"b")
-        elif one.handled == 2:
+        elif worker.handled == 2:
             group.stop()
 
     status = pool.run(group, handlers.handle, watch=watch)
@@ -274,7 +276,7 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_in_flight_record(sto
     chance = random.Random(7)
 
     def watch(status: PoolStatus) -> None:
-        living = [one.pid for one in status.workers if one.state == "running" and one.pid is not None]
+        living = [worker.pid for worker in status.workers if worker.state == "running" and worker.pid is not None]
         living = [pid for pid in living if pid not in killed]  # the pool may not have noticed the last death yet
         if living and len(killed) < 5:
             killed.append(chance.choice(living))
@@ -282,9 +284,9 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_in_flight_record(sto
 
     group = store.consumer_group("g", "jobs")
     status = pool.run(group, handlers.handle_slowly, workers=3, until="end", watch=watch, watch_seconds=0.15)
-    found = Counter(values("handled"))
-    assert sorted(found) == sorted(f"{number}-{at}" for number in range(4) for at in range(150))
-    assert found.total() - len(found) <= len(killed)
+    handled_counts = Counter(values("handled"))
+    assert sorted(handled_counts) == sorted(f"{number}-{at}" for number in range(4) for at in range(150))
+    assert handled_counts.total() - len(handled_counts) <= len(killed)
     assert (status.restarts, committed(store)) == (len(killed), [150] * 4)
 
 

@@ -1,4 +1,4 @@
-"""How many records a pool's transactions take. The worker's clock moves only where a test says."""
+"""The number of records in a pool's transactions. The worker's clock advances only when a test advances it."""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
-"""Handlers for worker processes, which import them: light; the environment says where to write down what they do.
+"""Handlers for worker processes. The module is quick to import, and the environment says where to record events.
 
-One line per event, appended to a file: "began VALUE PID", "handled VALUE PID".
+Each event is a line that is appended to a file: "began VALUE PID", "handled VALUE PID".
 """
 
 import atexit

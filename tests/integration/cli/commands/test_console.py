@@ -1,4 +1,4 @@
-"""`kafkalite console`, as far as a terminal sees it; `tests/unit/console` has the rest."""
+"""The terminal output of `kafkalite console`. `tests/unit/console` tests the rest."""
 
 import signal
 import subprocess

@@ -38,4 +38,4 @@ def test_damage_before_the_tail_of_a_killed_store_is_reported(run: Run, tmp_path
     result = run("log", "verify", path)
     assert result.exit_code == 1
     assert result.stderr.startswith(f"kafkalite: segment 1, byte {segment.byte_of(whole[2])}: ")
-    assert positions(path) == [each for each in whole if each != whole[2]]
+    assert positions(path) == [line for line in whole if line != whole[2]]

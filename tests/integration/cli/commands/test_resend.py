@@ -34,8 +34,8 @@ def test_each_letter_is_resent_once_whatever_is_killed(path: Path, seed: int) ->
             with started("--key", key) as process:
                 until(lambda: orders.end_offsets()[0] >= goal or process.poll() is not None)  # noqa: B023
                 process.kill()
-        with started("--key", "b") as one, started("--key", "c") as other:
-            assert (one.wait(), other.wait()) == (0, 0)
+        with started("--key", "b") as first, started("--key", "c") as other:
+            assert (first.wait(), other.wait()) == (0, 0)
         assert b"d" not in {record.key for record in orders.read()}
         assert {b"b", b"c"}.isdisjoint(letter.record.key for letter in kafkalite.dead_letters(store, "failed"))
         assert started().wait() == 0

@@ -1,4 +1,4 @@
-"""`kafkalite serve`: as its users start and end it."""
+"""Starting and stopping `kafkalite serve` as a user does."""
 
 import json
 import os
@@ -40,9 +40,9 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
         assert registry
         with urllib.request.urlopen(f"{registry[1]}/subjects") as answer:
             assert answer.read() == b"[]"
-        found = re.search(r"is served at 127\.0\.0\.1:(\d+)", process.stderr.readline())
-        assert found
-        with WireClient("127.0.0.1", int(found[1])) as client:
+        announcement = re.search(r"is served at 127\.0\.0\.1:(\d+)", process.stderr.readline())
+        assert announcement
+        with WireClient("127.0.0.1", int(announcement[1])) as client:
             client.call(METADATA, MetadataRequest(topics=[MetadataRequestTopic(name="orders")]))
             process.send_signal(ending)
             process.communicate(timeout=60)
@@ -63,8 +63,8 @@ def test_a_store_in_memory_prints_its_addresses_and_leaves_nothing(tmp_path: Pat
                 with urllib.request.urlopen(url) as answer:
                     assert text in answer.read()
             with WireClient("127.0.0.1", int(ready["bootstrap"].removeprefix("127.0.0.1:"))) as client:
-                found = client.call(METADATA, MetadataRequest(topics=[MetadataRequestTopic(name="orders")]))
-            assert found.controller_id == 7
+                metadata = client.call(METADATA, MetadataRequest(topics=[MetadataRequestTopic(name="orders")]))
+            assert metadata.controller_id == 7
             with kafkalite.connect(ready["path"], create=False) as store:
                 assert store.topics() == ["_schemas", "orders"]
                 assert store.settings["log_retention_check_interval_ms"] == 500
@@ -80,12 +80,12 @@ def test_its_log_says_why_a_client_was_refused(path: Path) -> None:
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment()) as process:
         assert process.stderr is not None
-        found = re.search(r"is served at 127\.0\.0\.1:(\d+)", process.stderr.readline())
-        assert found
-        with WireClient("127.0.0.1", int(found[1])) as client, pytest.raises(ConnectionError):
+        announcement = re.search(r"is served at 127\.0\.0\.1:(\d+)", process.stderr.readline())
+        assert announcement
+        with WireClient("127.0.0.1", int(announcement[1])) as client, pytest.raises(ConnectionError):
             client.call(METADATA, MetadataRequest(topics=None))
         assert "before it logged in: set sasl.username" in process.stderr.readline()
-        with socket.create_connection(("127.0.0.1", int(found[1]))) as speaks_tls:
+        with socket.create_connection(("127.0.0.1", int(announcement[1]))) as speaks_tls:
             speaks_tls.sendall(b"\x16\x03\x01\x02\x00\x01")
             assert "it speaks TLS, and this server has no certificate" in process.stderr.readline()
         process.terminate()

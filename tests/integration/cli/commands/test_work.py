@@ -46,9 +46,9 @@ def waiting(directory: Path, orders: Path) -> Iterator["subprocess.Popen[str]"]:
 
 
 def worker_of(process: "subprocess.Popen[str]") -> int:
-    found = re.search(r"worker 1 is running \(process (\d+)\)", process.seen)  # type: ignore[attr-defined]
-    assert found
-    return int(found[1])
+    announcement = re.search(r"worker 1 is running \(process (\d+)\)", process.seen)  # type: ignore[attr-defined]
+    assert announcement
+    return int(announcement[1])
 
 
 def test_burst_handles_existing_records_and_exits(directory: Path, orders: Path) -> None:

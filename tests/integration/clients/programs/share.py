@@ -1,7 +1,7 @@
-"""A worker of a share group, with confluent-kafka: `share.py BOOTSTRAP TOPIC GROUP explicit|implicit`, until SIGTERM.
+"""A share consumer on confluent-kafka: `share.py BOOTSTRAP TOPIC GROUP explicit|implicit`. It runs until SIGTERM.
 
-It prints "DELIVERY-COUNT VALUE" for each record. With explicit acknowledgements it rejects "reject …", and releases
-"release …" when that comes for the first time. It accepts all others. At the first "hold …" it stops for ever.
+It prints "DELIVERY-COUNT VALUE" for each record. With explicit acknowledgments, it rejects "reject …", and releases
+"release …" on its first delivery. It accepts all other records. At the first "hold …" it blocks forever.
 """
 
 import signal

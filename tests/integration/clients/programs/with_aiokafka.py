@@ -39,14 +39,14 @@ async def transact(bootstrap: str, topic: str, output: str) -> None:
     async with consumer, AIOKafkaProducer(bootstrap_servers=bootstrap, transactional_id=output) as producer:
         try:
             while True:
-                found = await consumer.getmany(timeout_ms=100, max_records=10)
-                for is_commit in (False, True) if found else ():
+                polled = await consumer.getmany(timeout_ms=100, max_records=10)
+                for is_commit in (False, True) if polled else ():
                     await producer.begin_transaction()
-                    for records in found.values():
+                    for records in polled.values():
                         for record in records:
                             await producer.send_and_wait(output, record.value)
                     if is_commit:
-                        offsets = {place: records[-1].offset + 1 for place, records in found.items()}
+                        offsets = {place: records[-1].offset + 1 for place, records in polled.items()}
                         await producer.send_offsets_to_transaction(offsets, output)
                         await producer.commit_transaction()
                     else:
@@ -69,8 +69,8 @@ async def create(bootstrap: str, topic: str) -> None:
 
 
 async def describe(bootstrap: str, topic: str) -> None:
-    (found,) = await administrate(bootstrap, "describe_topics", [topic])
-    print(f"PartitionCount: {len(found['partitions'])}")
+    (description,) = await administrate(bootstrap, "describe_topics", [topic])
+    print(f"PartitionCount: {len(description['partitions'])}")
 
 
 async def delete(bootstrap: str, topic: str) -> None:

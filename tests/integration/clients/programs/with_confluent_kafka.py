@@ -61,8 +61,8 @@ def create(bootstrap: str, topic: str) -> None:
 
 
 def describe(bootstrap: str, topic: str) -> None:
-    found = AdminClient({"bootstrap.servers": bootstrap}).list_topics(topic, timeout=60).topics[topic]
-    print(f"PartitionCount: {len(found.partitions)}")
+    description = AdminClient({"bootstrap.servers": bootstrap}).list_topics(topic, timeout=60).topics[topic]
+    print(f"PartitionCount: {len(description.partitions)}")
 
 
 def delete(bootstrap: str, topic: str) -> None:

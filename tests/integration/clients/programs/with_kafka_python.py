@@ -37,15 +37,17 @@ def transact(bootstrap: str, topic: str, output: str) -> None:
     ended: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _frame: ended.append(number))
     while not ended:
-        found = consumer.poll(100, max_records=10)
-        for is_commit in (False, True) if found else ():
+        polled = consumer.poll(100, max_records=10)
+        for is_commit in (False, True) if polled else ():
             producer.begin_transaction()
-            for records in found.values():
+            for records in polled.values():
                 for record in records:
                     producer.send(output, record.value)
             producer.flush()
             if is_commit:
-                offsets = {place: OffsetAndMetadata(records[-1].offset + 1, "", -1) for place, records in found.items()}
+                offsets = {
+                    place: OffsetAndMetadata(records[-1].offset + 1, "", -1) for place, records in polled.items()
+                }
                 producer.send_offsets_to_transaction(offsets, consumer.group_metadata())
                 producer.commit_transaction()
             else:
@@ -58,8 +60,8 @@ def create(bootstrap: str, topic: str) -> None:
 
 
 def describe(bootstrap: str, topic: str) -> None:
-    (found,) = KafkaAdminClient(bootstrap_servers=bootstrap).describe_topics([topic])
-    print(f"PartitionCount: {len(found['partitions'])}")
+    (description,) = KafkaAdminClient(bootstrap_servers=bootstrap).describe_topics([topic])
+    print(f"PartitionCount: {len(description['partitions'])}")
 
 
 def delete(bootstrap: str, topic: str) -> None:

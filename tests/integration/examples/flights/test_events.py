@@ -9,10 +9,10 @@ def test_a_history_has_the_single_and_the_imported_events(store: kafkalite.Store
     rows, events, advanced = january.rows[:3000], events_topic(store), []
     recorded = record(events, rows, advanced.append)
     assert (recorded.count, recorded.singly, sum(advanced)) == (3000, 300, 3000)
-    found = history(events, "N730MQ")
+    aircraft_history = history(events, "N730MQ")
     offsets = [number for number, row in enumerate(rows) if b",N730MQ," in row.line]
     assert offsets[0] < 300 < offsets[-1]
-    assert [one.offset for one in found.records] == offsets
-    assert found.records[0].value == Departed("MQ", "LGA", "DTW", -3)
-    assert found.is_conflict_detected
+    assert [event.offset for event in aircraft_history.records] == offsets
+    assert aircraft_history.records[0].value == Departed("MQ", "LGA", "DTW", -3)
+    assert aircraft_history.is_conflict_detected
     assert events.end_offsets() == {0: 3000}

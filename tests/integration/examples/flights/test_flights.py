@@ -1,5 +1,4 @@
-"""The flights loader: the packaged file byte for byte, every container, and files that are not of this
-form."""
+"""The flights loader: the packaged file byte for byte, every container format, and malformed files."""
 
 import gzip
 import hashlib

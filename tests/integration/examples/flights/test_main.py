@@ -1,4 +1,4 @@
-"""The whole demo, end to end on a slice of the data, as its users start it: a process of its own."""
+"""The whole demo, end to end on a slice of the data, in a separate process as a user runs it."""
 
 import contextlib
 import os
@@ -170,11 +170,11 @@ def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary:
 
 def processes_naming(path: Path) -> list[str]:
     """The processes of this machine whose command line names `path`."""
-    found = []
+    commands = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):  # it ended while we looked
-            found.append(entry.read_bytes())
-    return [command.decode() for command in found if str(path).encode() in command]
+            commands.append(entry.read_bytes())
+    return [command.decode() for command in commands if str(path).encode() in command]
 
 
 @pytest.mark.full

@@ -1,4 +1,4 @@
-"""The Python that the demo prints is Python that works."""
+"""The Python snippets that the demo prints run correctly."""
 
 import os
 import subprocess

@@ -82,8 +82,10 @@ def test_a_share_group_collected_inside_a_commit_releases_its_records_after_it(
     abandon(groups)
     append_while_collecting(topic, monkeypatch, "was not closed")
     with store.share_group("g", topic) as other:
-        found = {record.offset: record.delivery_count for record in other.records(until="end", timeout=PATIENCE_S)}
-    assert found == {0: 2, 1: 2} | dict.fromkeys(range(2, 8), 1)
+        delivery_counts = {
+            record.offset: record.delivery_count for record in other.records(until="end", timeout=PATIENCE_S)
+        }
+    assert delivery_counts == {0: 2, 1: 2} | dict.fromkeys(range(2, 8), 1)
 
 
 def test_a_store_collected_inside_a_commit_is_closed_after_it(

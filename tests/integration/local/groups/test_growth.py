@@ -19,10 +19,10 @@ pytestmark = pytest.mark.store(durability="none")
 
 def test_member_reads_partitions_added_by_another_process(store: Store) -> None:
     filled(store, 1)
-    with following(store.consumer_group("g", ["t"])) as found:
-        assert found.get(timeout=PATIENCE_S).partition == 0
+    with following(store.consumer_group("g", ["t"])) as received:
+        assert received.get(timeout=PATIENCE_S).partition == 0
         other_process.grow(store, "t", 4, "theirs")
-        record = found.get(timeout=PATIENCE_S)
+        record = received.get(timeout=PATIENCE_S)
         assert (record.partition, record.offset, record.value) == (3, 0, b"theirs")
 
 
@@ -41,20 +41,20 @@ def test_waiting_share_group_reads_new_partitions(store: Store, monkeypatch: pyt
     monkeypatch.setattr(wakeup, "MAX_SLEEP", 2 * PATIENCE_S)  # woken by nothing else
     store.topic("t")
     with store.share_group("g", "t") as group:
-        found: Queue[tuple[int, Any]] = Queue()
+        received: Queue[tuple[int, Any]] = Queue()
 
         def read() -> None:
             for record in group.records(until=None, max_records=2):
-                found.put((record.partition, record.value))
+                received.put((record.partition, record.value))
 
         thread = threading.Thread(target=read)
         thread.start()
         until(lambda: any(engine_of(store).wakeup.page.armed), "it sleeps")
         other_process.grow(store, "t", 3, "theirs")
-        assert found.get(timeout=PATIENCE_S) == (2, b"theirs")
+        assert received.get(timeout=PATIENCE_S) == (2, b"theirs")
         until(lambda: any(engine_of(store).wakeup.page.armed), "it sleeps")
         store.topic("t").append(b"mine", partition=1)
-        assert found.get(timeout=PATIENCE_S) == (1, b"mine")
+        assert received.get(timeout=PATIENCE_S) == (1, b"mine")
         thread.join(PATIENCE_S)
     assert drained(store, store.topic("t")) == []
 

@@ -71,8 +71,8 @@ with kafkalite.connect(sys.argv[1]) as store:
     questions, answers = store.topic("questions"), store.topic("answers")
     with procs.python(code, store.path if store.path.suffix else f"{store.path}/") as child:
         child.wait_for("ready")
-        found = answers.read(until=None)
+        replies = answers.read(until=None)
         for question in [b"%d" % number for number in range(20)] + [b"last"]:
             questions.append(question)
-            assert next(found).value == question + b"!"
+            assert next(replies).value == question + b"!"
         child.succeed()

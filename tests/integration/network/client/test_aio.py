@@ -46,5 +46,5 @@ async def test_a_timeout_spans_several_waits_of_the_thread(server: kafkalite.Ser
         topic = await store.topic("t")
         start = time.monotonic()
         iterators = topic.read(until=None, timeout=1.2), topic.batches(until=None, timeout=1.2)
-        assert await asyncio.gather(*(anext(one, None) for one in iterators)) == [None, None]
+        assert await asyncio.gather(*(anext(iterator, None) for iterator in iterators)) == [None, None]
         assert time.monotonic() - start >= 1.2

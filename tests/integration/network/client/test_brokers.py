@@ -78,7 +78,7 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
                 node,
                 f"127.0.0.1:{port}" if node <= online else None,
                 node <= online,
-                *(one[str(node)] for one in counts),
+                *(per_broker[str(node)] for per_broker in counts),
             )
             for node, port in enumerate(ports, 1)
         ]
@@ -96,14 +96,14 @@ def test_apache_kafka_agrees_with_its_tools(tmp_path: Path) -> None:
         topic.append(b"new", partition=0, timestamp_ms=3000)
         assert store.admin.brokers() == described(online=3)
 
-        found = {one.name: one for one in topic.describe_settings()}
+        by_name = {setting.name: setting for setting in topic.describe_settings()}
         printed = re.findall(
             r"^ +(\S+?)=(\S*) sensitive", tool("kafka.admin.ConfigCommand", "--describe", "--all"), re.MULTILINE
         )
-        assert [one[:2] for one in found.values()] == sorted(printed)
-        defaults = [found[name].default for name in ("retention.ms", "max.message.bytes", "segment.ms")]
+        assert [setting[:2] for setting in by_name.values()] == sorted(printed)
+        defaults = [by_name[name].default for name in ("retention.ms", "max.message.bytes", "segment.ms")]
         assert defaults == ["18000000", "7000", "604800000"]
-        assert all(one.description and "<code>" not in one.description for one in found.values())
+        assert all(setting.description and "<code>" not in setting.description for setting in by_name.values())
         offset = topic.offsets_for_time(datetime.fromtimestamp(2, UTC))[0]
         assert tool(f"{TOOLS}.GetOffsetShell", "--time", "2000").split() == [f"t:0:{offset}"]
 

@@ -15,7 +15,8 @@ from tests.conftest import OpenStore
 from tests.kit.forks import Forked
 from tests.unit.network.client.kit import TIMEOUT, append, conditional, connected, values, writer_of
 
-WRITERS, EVENTS = 4, 20
+WRITERS = 4
+EVENTS = 20
 
 
 def test_threads_and_a_forked_child_share_a_writer(open_store: OpenStore) -> None:
@@ -25,7 +26,8 @@ def test_threads_and_a_forked_child_share_a_writer(open_store: OpenStore) -> Non
         writer.commit_transaction(conditional(topic, b"0", -1), TIMEOUT)
 
         def count(_: int) -> None:
-            left, last = EVENTS, 0
+            left = EVENTS
+            last = 0
             while left:
                 try:
                     writer.commit_transaction(conditional(topic, b"%d" % (last + 1), last), TIMEOUT)
@@ -51,9 +53,9 @@ def test_the_offsets_of_a_kafka_client_are_fenced(open_store: OpenStore) -> None
         )
 
         def commit(value: bytes, offset: int) -> None:
-            one = Commit([append(topic, value)])
-            one.member_offsets = MemberOffsets(member, {0: offset})
-            writer.commit_transaction(one, TIMEOUT)
+            request = Commit([append(topic, value)])
+            request.member_offsets = MemberOffsets(member, {0: offset})
+            writer.commit_transaction(request, TIMEOUT)
 
         with closing(consumer):
             consumer.subscribe(["t"])

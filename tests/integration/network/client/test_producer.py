@@ -58,7 +58,7 @@ def test_appends_continue_after_the_cluster_lost_records(open_store: OpenStore, 
                 with pytest.raises(SequenceError):
                     topic.append(b"3")
                 topic.append(b"4")
-                assert [one.value for one in topic.read()] == [b"0", b"4"]
+                assert [record.value for record in topic.read()] == [b"0", b"4"]
 
 
 def copy_on_request(url: str, max_block_ms: int) -> None:
@@ -90,20 +90,20 @@ def test_a_transaction_commits_offsets_after_a_restart(served: kafkalite.Store, 
         time.sleep(2)  # until the client has found all brokers down
         with without_extensions(), kafkalite.serve(served, port=plain_server.port):
             assert commit_for(child, "g") == "committed"
-    assert [one.committed for one in served.admin.groups("g")[0].partitions] == [1]
+    assert [partition.committed for partition in served.admin.groups("g")[0].partitions] == [1]
 
 
 def test_a_transaction_times_out_while_its_group_has_no_coordinator(
     served: kafkalite.Store, plain_server: kafkalite.Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """librdkafka ignores the timeout (its issue 5456). The producer continues, and its process can exit."""
-    found, unavailable = find_coordinator._found, {"g"}
+    real_found, unavailable = find_coordinator._found, {"g"}
 
     def refuse(key_type: int, key: str, brokers: Any, call: Any) -> Coordinator:
         if key in unavailable:
             code = ErrorCode.COORDINATOR_NOT_AVAILABLE
             return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=code, error_message=None)
-        return found(key_type, key, brokers, call)
+        return real_found(key_type, key, brokers, call)
 
     monkeypatch.setattr(find_coordinator, "_found", refuse)
     with procs.function(f"{__name__}:copy_on_request", f"kafka://{plain_server.bootstrap}", 10_000) as child:
@@ -113,5 +113,5 @@ def test_a_transaction_times_out_while_its_group_has_no_coordinator(
         assert commit_for(child, "g") == "committed"
         child.say("")
         child.succeed()
-    assert [one.value for one in served.topic("t").read()] == [b"0", b"2"]
-    assert [one.committed for one in served.admin.groups("g")[0].partitions] == [2]
+    assert [record.value for record in served.topic("t").read()] == [b"0", b"2"]
+    assert [partition.committed for partition in served.admin.groups("g")[0].partitions] == [2]

@@ -20,7 +20,9 @@ from tests.kit.ports import reserve_host_ports
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import produce, sent
 
-NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS, NOT_CONTROLLER = 6, 19, 41
+NOT_LEADER_OR_FOLLOWER = 6
+NOT_ENOUGH_REPLICAS = 19
+NOT_CONTROLLER = 41
 
 needs_etcd = pytest.mark.needs("etcd")
 
@@ -40,7 +42,9 @@ class Hosts:
     """Three hosts, each in a thread."""
 
     def __init__(self, directory: Path, etcd: str, secret: Secret | None = None) -> None:
-        self.directory, self.etcd, self.secret = directory, etcd, secret
+        self.directory = directory
+        self.etcd = etcd
+        self.secret = secret
         self.ports = {name: reserve_host_ports() for name in "abc"}
         self.peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in self.ports.items())
         self.errors: dict[str, KafkaliteError] = {}
@@ -63,13 +67,13 @@ class Hosts:
 
     def problems(self) -> dict[str, str]:
         """As `kafkalite cluster status` shows them; empty if the cluster is healthy."""
-        rows = summarize({name: request_status(one) for name, one in parse_peers(self.peers, self.secret).items()})
+        rows = summarize({name: request_status(peer) for name, peer in parse_peers(self.peers, self.secret).items()})
         return {row.host: row.problem for row in rows if row.problem}
 
     def values(self, name: str) -> list[bytes | None]:
         """What a host's store has in the topic `t`."""
         with kafkalite.connect(self.directory / name, create=False) as store:
-            return [one.value for one in store.topic("t", create=False).read()]
+            return [record.value for record in store.topic("t", create=False).read()]
 
     def stop(self, names: str) -> None:
         for name in names:
@@ -82,8 +86,8 @@ class Hosts:
         with contextlib.suppress(kafkalite.KafkaTimeoutError):
             for name in self._running:
                 return {
-                    one: answer.get("role")
-                    for one, answer in request_cluster_status(f"127.0.0.1:{self.ports[name]}", self.secret).items()
+                    host: answer.get("role")
+                    for host, answer in request_cluster_status(f"127.0.0.1:{self.ports[name]}", self.secret).items()
                 }
         return {}
 

@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.full, pytest.mark.needs("etcd")]
 
 def roles(port: int, secret: str) -> list[str]:
     command = [sys.executable, "-m", "kafkalite", "cluster", "status", f"127.0.0.1:{port}", "--json"]
-    found = subprocess.run([*command, "--secret", secret], capture_output=True, text=True, check=False)
-    rows = [json.loads(line) for line in found.stdout.splitlines()]
+    completed = subprocess.run([*command, "--secret", secret], capture_output=True, text=True, check=False)
+    rows = [json.loads(line) for line in completed.stdout.splitlines()]
     return sorted(row["role"] for row in rows if row["in_sync"])
 
 

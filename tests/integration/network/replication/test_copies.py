@@ -74,7 +74,7 @@ def test_a_replica_that_cannot_be_opened_is_replaced(healthy: Hosts, tmp_path: P
     expected, copy, path = healthy.values("c"), healthy.node("c").copy, tmp_path / "c"
     healthy.stop("c")
     if damage == "last segment":
-        in_use = (one for one in path.glob("*.segment") if one.read_bytes().startswith(segment.MAGIC))
+        in_use = (file for file in path.glob("*.segment") if file.read_bytes().startswith(segment.MAGIC))
         os.truncate(max(in_use), 0)  # the next one may already be prepared, and has no data
     elif damage == "superblock":
         (path / "superblock").write_bytes(b"?" * 8192)
@@ -251,7 +251,9 @@ def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
 
     monkeypatch.setattr(host_module, "LEADER_TIMEOUT", 3600.0)
     monkeypatch.setattr(node_module, "request_status", ask)
-    monkeypatch.setattr(opening, "adopt", lambda *given: (is_reading.set(), may_continue.wait(120), adopt(*given)))
+    monkeypatch.setattr(
+        opening, "adopt", lambda *arguments: (is_reading.set(), may_continue.wait(120), adopt(*arguments))
+    )
     first, second = healthy.node("a").leader, healthy.node("b")
     assert first is not None
     healthy.stop("c")

@@ -143,8 +143,8 @@ def test_an_etcd_that_lost_its_data_makes_no_majority_with_one_that_missed_a_cha
         running[name] = EtcdProcess(tmp_path / name, name, members, lambda _: False)
     until(lambda: is_member(members["a"]))
     with contextlib.closing(own_etcd([members["a"]])) as etcd:
-        (found,) = etcd.get("key")
-        assert found.value == "last"
+        (entry,) = etcd.get("key")
+        assert entry.value == "last"
 
 
 @needs_etcd
@@ -165,8 +165,8 @@ def test_hosts_without_data_begin_a_cluster_once_all_run(tmp_path: Path, *, is_p
         finally:
             for host in hosts.values():
                 host.stop()
-        for one in running:
-            one.result()
+        for future in running:
+            future.result()
 
 
 @contextlib.contextmanager
@@ -294,8 +294,8 @@ def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
         finally:
             for host in hosts.values():
                 host.stop()
-        for one in running:
-            one.result()
+        for future in running:
+            future.result()
 
 
 @needs_etcd

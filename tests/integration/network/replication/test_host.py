@@ -94,9 +94,10 @@ def commit_offset(client: WireClient, group_id: str) -> None:
 def quorum(client: WireClient) -> tuple[int, list[tuple[int, bool]]]:
     """The leader, and of each broker whether it has all metadata."""
     topic = TopicData(topic_name=METADATA_LOG, partitions=[PartitionData(partition_index=0)])
-    (found,) = client.call(DESCRIBE_QUORUM, DescribeQuorumRequest(topics=[topic])).topics[0].partitions
-    return found.leader_id, [
-        (one.replica_id, one.log_end_offset == found.high_watermark) for one in found.current_voters
+    (partition_state,) = client.call(DESCRIBE_QUORUM, DescribeQuorumRequest(topics=[topic])).topics[0].partitions
+    return partition_state.leader_id, [
+        (voter.replica_id, voter.log_end_offset == partition_state.high_watermark)
+        for voter in partition_state.current_voters
     ]
 
 
@@ -109,13 +110,15 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
     with hosts.leader("a") as first, hosts.client("b") as follower:
         append(first, b"after")
         until(lambda: all(is_in_sync for _, is_in_sync in quorum(follower)[1]))
-        found = follower.call(METADATA, MetadataRequest(topics=None))
-        (partition,) = found.topics[0].partitions
+        metadata = follower.call(METADATA, MetadataRequest(topics=None))
+        (partition,) = metadata.topics[0].partitions
         assert (partition.leader_id, partition.leader_epoch, list(partition.replica_nodes)) == (1, 1, [1, 2, 3])
-        assert [(one.node_id, one.port) for one in found.brokers] == list(enumerate(hosts.ports.values(), 1))
+        assert [(broker.node_id, broker.port) for broker in metadata.brokers] == list(
+            enumerate(hosts.ports.values(), 1)
+        )
         until(lambda: quorum(first) == (1, [(1, True), (2, True), (3, True)]))
         listed = follower.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(resource_types=[BROKER]))
-        assert [one.resource_name for one in listed.config_resources] == ["1", "2", "3"]
+        assert [resource.resource_name for resource in listed.config_resources] == ["1", "2", "3"]
         asked = DescribeConfigsResource(resource_type=BROKER, resource_name="2", configuration_keys=None)
         assert follower.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[asked])).results[0].configs
         assert produce(follower, "t", sent(b"x")).error_code == NOT_LEADER_OR_FOLLOWER
@@ -128,13 +131,13 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
         claim(first, "writer")
         commit_offset(first, "g")
         for client, groups, names in ((first, ["g"], ["writer"]), (follower, [], [])):
-            assert [one.group_id for one in client.call(LIST_GROUPS, ListGroupsRequest()).groups] == groups
+            assert [group.group_id for group in client.call(LIST_GROUPS, ListGroupsRequest()).groups] == groups
             listed = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(state_filters=(), producer_id_filters=()))
-            assert [one.transactional_id for one in listed.transaction_states] == names
+            assert [transaction.transactional_id for transaction in listed.transaction_states] == names
         described = follower.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["g"]))
         assert described.groups[0].error_code == ErrorCode.NOT_COORDINATOR
     with kafkalite.connect(tmp_path / "b") as copy:
-        until(lambda: [one.value for one in copy.topic("t").read()] == [b"before", b"after"])
+        until(lambda: [record.value for record in copy.topic("t").read()] == [b"before", b"after"])
         with pytest.raises(NotLeaderError, match=str(hosts.ports["a"])):
             copy.topic("t").append(b"x")
 
@@ -225,7 +228,7 @@ def test_a_follower_takes_over_from_a_leader_that_stops_while_disconnected(
     """A stall ends the connections, and an overloaded leader is slow to open new ones."""
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
-    until(lambda: all(len(hosts.node(one).record.in_sync) == 3 for one in "abc"))
+    until(lambda: all(len(hosts.node(host_name).record.in_sync) == 3 for host_name in "abc"))
     first, connect = hosts.node("a").leader, leader._Peer._connect
     assert first is not None
     monkeypatch.setattr(leader._Peer, "_connect", lambda peer: peer._leader is first or connect(peer))
@@ -285,8 +288,8 @@ def test_a_copy_that_does_not_fit_is_replaced(hosts: Hosts) -> None:
     node._end("test", needs_copy=True)
 
     def is_replaced() -> bool:
-        found = request_cluster_status(f"127.0.0.1:{hosts.ports['a']}")["c"]
-        return found.get("role") == "follower" and found["copy"] != node.copy
+        status = request_cluster_status(f"127.0.0.1:{hosts.ports['a']}")["c"]
+        return status.get("role") == "follower" and status["copy"] != node.copy
 
     until(is_replaced)
 
@@ -304,7 +307,7 @@ def test_a_store_of_another_cluster_is_refused(hosts: Hosts, tmp_path: Path) -> 
     with pytest.raises(ConfigError, match="a different store"):
         Host(tmp_path / "b", "b", hosts.peers, [hosts.etcd]).run()
     with kafkalite.connect(tmp_path / "b") as store:
-        assert [one.value for one in store.topic("precious").read()] == [b"x"]
+        assert [record.value for record in store.topic("precious").read()] == [b"x"]
 
 
 @needs_etcd
@@ -314,7 +317,7 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
     """They ask every broker that they are told of for its groups."""
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
-    until(lambda: all(len(hosts.node(one).record.in_sync) == 3 for one in "abc"))
+    until(lambda: all(len(hosts.node(host_name).record.in_sync) == 3 for host_name in "abc"))
     with hosts.leader("a") as first:
         create_topic(first, "t")
         commit_offset(first, "g")
@@ -326,9 +329,9 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
         assert (topic.end_offsets(), backlog(cluster.admin.groups("g")[0])) == ({0: 1}, 0)
     until(lambda: len(hosts.node("b").record.in_sync) == 2)
     with hosts.client("b") as client:
-        found = client.call(METADATA, MetadataRequest(topics=None))
-    assert {one.port for one in found.brokers} == set(hosts.ports.values()) - {hosts.ports[name]}
-    assert list(found.topics[0].partitions[0].offline_replicas) == ["abc".index(name) + 1]
+        metadata = client.call(METADATA, MetadataRequest(topics=None))
+    assert {broker.port for broker in metadata.brokers} == set(hosts.ports.values()) - {hosts.ports[name]}
+    assert list(metadata.topics[0].partitions[0].offline_replicas) == ["abc".index(name) + 1]
 
 
 def test_a_host_reopens_its_port_while_a_process_is_being_started(tmp_path: Path) -> None:

@@ -116,7 +116,7 @@ def test_a_rolling_restart_can_wait_for_readiness_and_liveness_needs_no_etcd(tmp
                 children[name] = run(name)
                 until(lambda name=name: get(ports[name], "/readyz") == OK)
                 with kafkalite.connect(tmp_path / name, read_only=True) as replica:
-                    until(lambda name=name: name.encode() in [one.value for one in replica.topic("t").read()])
+                    until(lambda name=name: name.encode() in [record.value for record in replica.topic("t").read()])
         leader = next(name for name in "abc" if scrape(ports[name])[LEADS])
         follower, last = (name for name in "abc" if name != leader)
         stop(children[follower])

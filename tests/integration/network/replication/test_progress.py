@@ -78,9 +78,9 @@ def test_if_the_followers_are_full_the_leader_serves_reads_and_deletions(tmp_pat
             while True:
                 last = topic.append(os.urandom(200_000), key=b"k").offset
         until(lambda: all("is full" in row.problem for row in hosts.status()[size != "12m" :]))
-        found = topic.get(b"k")
-        assert found is not None
-        assert found.offset == last
+        record = topic.get(b"k")
+        assert record is not None
+        assert record.offset == last
         topic.delete_records({0: last})
         assert topic.beginning_offsets() == {0: last}
         assert (hosts.status()[0].role, hosts.status()[0].epoch) == ("leader", before.epoch)
@@ -101,4 +101,4 @@ def test_a_cluster_that_stops_leaves_a_complete_backup(tmp_path: Path, is_depose
                 until(lambda: all(row.role != "leader" for row in hosts.status()))
             assert hosts.wait(name, terminate=True) == 0
     with kafkalite.connect(restore(url, tmp_path / "restored").path) as store:
-        assert [one.value for one in store.topic("t").read()] == [b"last"]
+        assert [record.value for record in store.topic("t").read()] == [b"last"]

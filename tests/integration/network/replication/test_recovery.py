@@ -55,4 +55,4 @@ def test_recovery_elects_the_host_with_all_acknowledged_records(
     expected = [*(b"%d" % number for number in range(5)), b"after"]
     for name in "abc":
         with kafkalite.connect(tmp_path / name) as store:
-            until(lambda: [one.value for one in store.topic("t").read()] == expected)
+            until(lambda: [record.value for record in store.topic("t").read()] == expected)

@@ -42,8 +42,8 @@ def test_registries_never_assign_an_id_twice_while_the_leader_changes(hosts: Hos
         with ThreadPoolExecutor(6) as pool:
             ids = list(pool.map(register, range(30)))
         assert sorted(ids) == list(range(1, 31))
-        for one in urls:
-            with SchemaRegistryClient({"url": one}) as client:
+        for registry_url in urls:
+            with SchemaRegistryClient({"url": registry_url}) as client:
                 assert [client.get_schema(id_).schema_str for id_ in ids] == [schema(n).schema_str for n in range(30)]
 
 

@@ -53,7 +53,7 @@ def test_a_running_host_is_replaced(hosts: Hosts, name: str) -> None:
 
     def ports() -> list[int]:
         with contextlib.suppress(OSError), hosts.client("c") as client:
-            return [one.port for one in client.call(METADATA, MetadataRequest(topics=[])).brokers]
+            return [broker.port for broker in client.call(METADATA, MetadataRequest(topics=[])).brokers]
         return []
 
-    until(lambda: ports() == [one.port for one in parse_peers(current).values()])
+    until(lambda: ports() == [peer.port for peer in parse_peers(current).values()])

@@ -36,7 +36,7 @@ def iterates(protocol: Any, store: kafkalite.Store) -> Steps:
 def shares(store: kafkalite.Store) -> Steps:
     with store.share_group("shared", "t") as group:
         yield next(records := iter(group))
-        assert b"b" in (one.value for one in records)
+        assert b"b" in (record.value for record in records)
 
 
 def once(call: Callable[[kafkalite.Store], object], store: kafkalite.Store) -> Steps:
@@ -74,4 +74,6 @@ def test_long_calls_continue_on_the_new_leader(tmp_path: Path) -> None:
         stopped.wait()
         late = wait(runs.values(), PATIENCE).not_done
         hosts.kill(leader)
-    assert {name: "late" if one in late else one.exception() for name, one in runs.items()} == dict.fromkeys(CALLS)
+    assert {name: "late" if future in late else future.exception() for name, future in runs.items()} == dict.fromkeys(
+        CALLS
+    )

@@ -43,7 +43,8 @@ class Client:
     """Makes plausible requests, with a share of extreme values."""
 
     def __init__(self, store: kafkalite.Store, rng: random.Random) -> None:
-        self._store, self._rng = store, rng
+        self._store = store
+        self._rng = rng
         self._learned: dict[str, dict[str, Any]] = {}
         """The fields of the last successful responses, for each group or transactional id."""
         self._sequence = 0
@@ -63,8 +64,8 @@ class Client:
         fields = {field.name: getattr(response, field.name) for field in fields_of(type(response))}
         owner = "producer" if "producer_id" in fields else self._group
         if fields.get("error_code") in (0, 79):  # MEMBER_ID_REQUIRED
-            wanted = ("producer_id", "producer_epoch", "member_id", "member_epoch", "generation_id")
-            self._learned.setdefault(owner, {}).update({name: fields[name] for name in wanted if fields.get(name)})
+            identifiers = ("producer_id", "producer_epoch", "member_id", "member_epoch", "generation_id")
+            self._learned.setdefault(owner, {}).update({name: fields[name] for name in identifiers if fields.get(name)})
         elif fields.get("error_code") in (25, 110):  # the member was removed
             self._learned.pop(self._group, None)
 
@@ -153,12 +154,12 @@ def audit(store: kafkalite.Store, server: Server, copy: Path) -> None:
             pass
     with WireClient(server.host, server.port) as wire:
         for name in ("ListGroups", "ListTransactions", "Metadata", "DescribeLogDirs"):
-            (api,) = (one for one in APIS.values() if one.request.__name__ == f"{name}Request")
+            (api,) = (api for api in APIS.values() if api.request.__name__ == f"{name}Request")
             wire.call(api, api.request(**({"topics": None} if name in ("Metadata", "DescribeLogDirs") else {})))
     Mirror(store.path, copy).run(until="end")
 
 
-@pytest.mark.parametrize("round_", [0, *(pytest.param(one, marks=pytest.mark.full) for one in range(1, 6))])
+@pytest.mark.parametrize("round_", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 6))])
 def test_extreme_values_in_plausible_requests_break_nothing(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path, caplog: pytest.LogCaptureFixture, seed: int, round_: int
 ) -> None:

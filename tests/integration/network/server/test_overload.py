@@ -187,7 +187,7 @@ def items_of(value: Any) -> int:
     """The array entries in a message."""
     if not isinstance(value, Struct):
         return 0
-    arrays = [getattr(value, one.name) or () for one in fields_of(type(value)) if isinstance(one.type, Array)]
+    arrays = [getattr(value, field.name) or () for field in fields_of(type(value)) if isinstance(field.type, Array)]
     return sum(1 + items_of(item) for array in arrays for item in array)
 
 
@@ -204,9 +204,9 @@ def most_expensive(api: Api, version: int, row: Row, topic_id: bytes) -> Any:
     def entry(number: int) -> Any:
         if not isinstance(model, Struct):
             return row.entry(number)
-        found = copy.copy(model)
-        vars(found).update(row.entry(number))
-        return found
+        clone = copy.copy(model)
+        vars(clone).update(row.entry(number))
+        return clone
 
     setattr(parent, last, ())
     count = (ENDPOINTS[api.key].max_items - items_of(request)) // (1 + items_of(entry(0)))
@@ -261,7 +261,7 @@ SAMPLE = {"Produce", "Fetch", "OffsetCommit", "JoinGroup", "ShareAcknowledge", "
 
 
 @pytest.mark.parametrize(
-    "name", [one if one in SAMPLE else pytest.param(one, marks=pytest.mark.full) for one in COSTLIEST]
+    "name", [case if case in SAMPLE else pytest.param(case, marks=pytest.mark.full) for case in COSTLIEST]
 )
 def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, name: str) -> None:
     api = BY_NAME[name]

@@ -45,5 +45,5 @@ def test_another_process_keeps_writing_and_reading(open_store: OpenStore, path: 
         assert search_store(path, GONE) == {}
         worker.say("close")
         worker.succeed()
-    assert [one.value for one in store.topic("t").read()] == [b"%d" % number for number in range(count)]
+    assert [record.value for record in store.topic("t").read()] == [b"%d" % number for number in range(count)]
     assert kafkalite.check(path).ok

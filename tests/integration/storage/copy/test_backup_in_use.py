@@ -28,9 +28,9 @@ def backups(path: Path, acks: list[Path], writers: list[Child], tmp_path: Path) 
     for number, name in enumerate(("first.klite", "second", "third.klite")):
         for writer, goal in [(writer, len(writer.lines) + 15) for writer in writers]:
             until(lambda: len(writer.lines) >= goal, "more commits")  # noqa: B023  (called at once)
-        known = [tmp_path / f"{number}.{each.name}" for each in acks]
-        for each, copy in zip(acks, known, strict=True):
-            shutil.copy(each, copy)
+        known = [tmp_path / f"{number}.{ack_file.name}" for ack_file in acks]
+        for ack_file, copy in zip(acks, known, strict=True):
+            shutil.copy(ack_file, copy)
         with kafkalite.connect(path) as store:
             store.backup(tmp_path / name)
         made.append((tmp_path / name, known))
@@ -68,7 +68,7 @@ def test_backup_beside_writers_has_all_acknowledged_commits_without_gaps(
         proof = history.prove(backup, known)
         assert proof.acknowledged > 0
         counts.append(proof.records)
-        for partition, found in rows(backup).items():
-            assert found == whole[partition][: len(found)]
+        for partition, copied in rows(backup).items():
+            assert copied == whole[partition][: len(copied)]
     assert sorted(set(counts)) == counts
     assert history.prove(path, acks).records > counts[-1]

@@ -48,8 +48,10 @@ def verify(path: Path) -> int:
         topic = store.topic("t")
         assert (store.topics(), by_key(topic)) == (["t"], expected(RECORDS))
         assert numbers(topic.items()) == [*range(RECORDS - 10, RECORDS)]
-        assert [one.value for one in topic.scheduled()] == [b"later"]
-        assert [(backlog(one), len(one.partitions)) for one in store.admin.groups()] == [(0, topic.partition_count)] * 2
+        assert [scheduled.value for scheduled in topic.scheduled()] == [b"later"]
+        assert [(backlog(group), len(group.partitions)) for group in store.admin.groups()] == [
+            (0, topic.partition_count)
+        ] * 2
         store.compact()
         assert log_count(store) == topic.partition_count
         assert not list(store.topic("next", partitions=4).read())

@@ -31,7 +31,8 @@ def record_names(root: Path, action: Callable[[], object]) -> list[tuple[Names, 
     origins = {entry.stat().st_ino: entry.name for entry in root.iterdir()}
     flushed = now = {name: name for name in origins.values()}
     pending: list[dict[str, str | None]] = []
-    moments, last = [], ""
+    moments = []
+    last = ""
 
     def on_fault_point(step: str) -> None:
         nonlocal flushed, now, pending, last
@@ -62,7 +63,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
         with repair.exclusive_access(old) as release:
             replacement.replace(old, kept_place(old), release)
 
-    found = []
+    states = []
     for step, (flushed, pending) in enumerate(record_names(root, action)):
         for kept in itertools.product((False, True), repeat=len(pending)):
             names: dict[str, str | None] = dict(flushed)
@@ -77,10 +78,10 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
                 elif origin is not None:
                     (after / name).touch()
             LEDGER.fault(f"replace {is_directory}", step, f"power cut {kept}")
-            found.append(read(after / "s.db"))
-            assert found[-1] == [b"old"] or (found[-1], read(after / "s.db.kept")) == ([b"new"], [b"old"])
+            states.append(read(after / "s.db"))
+            assert states[-1] == [b"old"] or (states[-1], read(after / "s.db.kept")) == ([b"new"], [b"old"])
             shutil.rmtree(after)
-    assert (found[0], found[-2:]) == ([b"old"], [[b"new"]] * 2)
+    assert (states[0], states[-2:]) == ([b"old"], [[b"new"]] * 2)
 
 
 @pytest.mark.parametrize("error", [Killed, lambda: OSError(5, "the disk is broken")])
@@ -123,7 +124,8 @@ print("done", flush=True)
 @pytest.mark.parametrize("is_directory", [False, True])
 def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: Path, is_directory: bool) -> None:
     old = make(tmp_path / "s.db", b"first", is_directory=is_directory)
-    kept, count = kept_place(old), 0
+    kept = kept_place(old)
+    count = 0
     with python(APPEND, old.path, "40") as writer:
         writer.wait_for("ready")
         while writer.is_running():

@@ -212,7 +212,7 @@ def test_lmdb_never_sees_a_lock_file_of_a_private_index(place: Place, monkeypatc
         return open_environment(path, **options)
 
     monkeypatch.setattr(lmdb, "open", recorded)
-    found, _ = read_superblock(place)
-    assert found is not None
-    opening._private_index(place, found).close()
+    state, _ = read_superblock(place)
+    assert state is not None
+    opening._private_index(place, state).close()
     assert seen[-1] is False

@@ -32,7 +32,8 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
     path = tmp_path / name
     damaged_shop(path)
     journal = {file.name: file.read_bytes() for file in small_store.journal_files(path)}
-    step, done = 0, False
+    step = 0
+    done = False
     while not done:
         step += 1
         place = tmp_path / f"step {step}"

@@ -15,7 +15,8 @@ from tests.unit.storage.repair.vacuum_kit import make, verify_store
 @pytest.mark.full
 @pytest.mark.parametrize("error", [Killed, broken])
 def test_a_vacuum_may_be_killed_or_fail_at_every_step(tmp_path: Path, error: Callable[[], BaseException]) -> None:
-    step, is_struck = 0, True
+    step = 0
+    is_struck = True
     while is_struck:
         step += 1
         path = tmp_path / f"{step}.klite"
@@ -27,7 +28,7 @@ def test_a_vacuum_may_be_killed_or_fail_at_every_step(tmp_path: Path, error: Cal
         kafkalite.vacuum(path)
         verify_store(path)
         assert not list(tmp_path.glob("*.replac*"))
-        for one in tmp_path.glob(f"{step}.klite*"):
-            if one.is_file():
-                one.unlink()
+        for entry in tmp_path.glob(f"{step}.klite*"):
+            if entry.is_file():
+                entry.unlink()
     assert step > 20
