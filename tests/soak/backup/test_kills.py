@@ -76,7 +76,8 @@ def run_and_kill(path: Path, url: str, number: int, draw: random.Random) -> tupl
 
 def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: Path, seed: int) -> None:
     draw, url, history = random.Random(seed), f"{BUCKET}/kills", list[bytes]()
-    lost_seconds, reported_commits = [], 0
+    lost_seconds = []
+    reported_commits = 0
     path = tmp_path / "host" / "shop.klite"
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
         store.topic("orders"), store.topic("copies")
@@ -88,17 +89,17 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
         restore(url, path)
         with kafkalite.connect(path, create=False) as store:
             assert store.check().ok
-            found = [one.value for one in store.topic("orders").read()]
-            assert found == [one.value for one in store.topic("copies").read()]
-            offsets = [one.committed for group in store.admin.groups() for one in group.partitions]
-        assert len(history) <= len(found) <= max(acknowledged, default=len(history) - 1) + 2
-        history += [b"%d %d" % (number, offset) for offset in range(len(history), len(found))]
-        assert found == history
+            orders = [record.value for record in store.topic("orders").read()]
+            assert orders == [record.value for record in store.topic("copies").read()]
+            offsets = [partition.committed for group in store.admin.groups() for partition in group.partitions]
+        assert len(history) <= len(orders) <= max(acknowledged, default=len(history) - 1) + 2
+        history += [b"%d %d" % (number, offset) for offset in range(len(history), len(orders))]
+        assert orders == history
         reported = [offset for offset, time_ms in acknowledged.items() if time_ms < reported_ms - 1]
         reported_commits += len(reported)
-        assert max(offsets, default=0) <= len(found)
+        assert max(offsets, default=0) <= len(orders)
         assert max(reported, default=-1) < max(offsets, default=0)
-        lost = [time_ms for offset, time_ms in acknowledged.items() if offset >= len(found)]
+        lost = [time_ms for offset, time_ms in acknowledged.items() if offset >= len(orders)]
         lost_seconds.append((max(lost) - min(lost)) / 1000 if lost else 0)
     assert reported_commits > ROUNDS
     generations = Bucket(url).sizes("generations")

@@ -27,7 +27,7 @@ ROUND = 3000
 def compiled(name: str, home: Path) -> list[str]:
     """Compile a framework's program, and return the command that runs it."""
     framework = FRAMEWORKS[name]
-    dependencies = "".join(apache_kafka.DEPENDENCY.format(*one.split(":")) for one in framework.artifacts)
+    dependencies = "".join(apache_kafka.DEPENDENCY.format(*artifact.split(":")) for artifact in framework.artifacts)
     cache = Path(os.environ.get(apache_kafka.VARIABLE) or home / "jars")
     folder = cache / f"{name.lower().replace(' ', '-')}-{framework.version}"
     classes = f"{apache_kafka.fetched(folder, apache_kafka.PROJECT.format(dependencies=dependencies))}/*:{home}"

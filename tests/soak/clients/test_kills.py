@@ -1,8 +1,8 @@
 """Jepsen's rules for Kafka hold while a server, Kafka clients and embedded processes are killed, one after another.
 
-No acknowledged record is lost, no producer's record is there twice, no reader sees an aborted record, a transaction is
-there as a whole or not at all, offsets only rise, and a copy has each record exactly once. `KAFKALITE_KILLS` says how
-many processes are killed; the counts are printed.
+No acknowledged record is lost, no record is duplicated, no reader sees an aborted record, transactions are atomic,
+offsets only increase, and a copy has each record exactly once. `KAFKALITE_KILLS` sets how many processes are killed.
+The counts are printed.
 """
 
 import os
@@ -99,8 +99,8 @@ class Log:
     """The records of a topic, by partition and offset."""
 
     def __init__(self, store: kafkalite.Store, name: str) -> None:
-        found = store.topic(name, value=str).read()
-        self.records = {(record.partition, record.offset): record.value for record in found}
+        stored = store.topic(name, value=str).read()
+        self.records = {(record.partition, record.offset): record.value for record in stored}
         self.counts = Counter(self.records.values())
 
     def __len__(self) -> int:

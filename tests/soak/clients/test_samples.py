@@ -1,7 +1,7 @@
-"""The programs of a printed text about Apache Kafka run on a served store, exactly as they are printed.
+"""The sample programs from a text about Apache Kafka run unmodified on a served store.
 
 `KAFKALITE_SAMPLES` names a text file with the headings Java Producer, Java Consumer, Python Producer and Python
-Consumer, each with its program below it, and a heading Verdict behind the last one. The programs name the cluster at
+Consumer, each with its program below it, and a heading Verdict after the last one. The programs connect to
 localhost:9092, so the store is served there.
 """
 

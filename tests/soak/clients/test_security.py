@@ -32,7 +32,8 @@ def test_kafka_acls_and_kafka_configs(tmp_path: Path) -> None:
                 command += ["--command-config", str(login), *options.split()]
                 return subprocess.run(command, capture_output=True, text=True, check=True, timeout=300).stdout
 
-            acls, configs = "org.apache.kafka.tools.AclCommand", "kafka.admin.ConfigCommand"
+            acls = "org.apache.kafka.tools.AclCommand"
+            configs = "kafka.admin.ConfigCommand"
             run(acls, "--add --allow-principal User:bob --consumer --topic orders --group billing")
             assert store.admin.acls() == [
                 Acl("User:bob", "READ", "GROUP", "billing"),

@@ -43,7 +43,7 @@ class Machine:
         (directory / "kafkalite.toml").write_text(self.moved((DEPLOY / "kafkalite.toml").read_text()))
 
     def moved(self, text: str) -> str:
-        return re.sub("|".join(self._changes), lambda found: str(self._changes[found[0]]), text)
+        return re.sub("|".join(self._changes), lambda match: str(self._changes[match[0]]), text)
 
     def start(self, command: list[str], variables: dict[str, str]) -> Child:
         program, *arguments = map(self.moved, command)

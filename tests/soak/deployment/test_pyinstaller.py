@@ -36,7 +36,7 @@ def test_a_build_works_and_never_starts_the_application_again(tmp_path: Path, la
     shutil.copy(packaged_application.__file__, tmp_path)
     (tmp_path / "shop.py").write_text(MAIN)
     has_extras = layout == "onedir"
-    excluded = [f"--exclude-module={one}" for one in f"{UNUSED} {'' if has_extras else LARGE}".split()]
+    excluded = [f"--exclude-module={module}" for module in f"{UNUSED} {'' if has_extras else LARGE}".split()]
     subprocess.run([sys.executable, "-m", "PyInstaller", f"--{layout}", *excluded, "shop.py"], cwd=tmp_path, check=True)
     program = tmp_path / "dist" / ("shop/shop" if has_extras else "shop")
 

@@ -22,7 +22,8 @@ from kafkalite import RetryAfter
 from kafkalite.contrib.django import TaskCanceledError, WorkerLostError
 from tests.integration.contrib.django_actions import act
 
-KILLS, TASKS_PER_KILL = 50, 400
+KILLS = 50
+TASKS_PER_KILL = 400
 ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "long": 10, "crash once": 2}
 """With their weights."""
 BYTES_BETWEEN_KILLS = 3000
@@ -77,12 +78,12 @@ def checked_outcomes(
     finals = Counter(
         record.key.decode() for topic in backend.task_store.topics.results.values() for record in topic.read()
     )
-    assert finals == Counter(one.id for one in enqueued)
+    assert finals == Counter(task_result.id for task_result in enqueued)
     outcomes: Counter[str] = Counter()
     for number, result in enumerate(enqueued):
         result.refresh()
         action, errors, times = result.args[0], errors_of(result), runs[number]
-        own = [one for one in errors if one not in (WorkerLostError, RetryAfter)]
+        own = [error for error in errors if error not in (WorkerLostError, RetryAfter)]
         reruns = backend.task_store.get(result.id).reruns
         if result.id in canceled:
             assert (result.status, own) == ("FAILED", [TaskCanceledError])
@@ -142,7 +143,7 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
                     with contextlib.suppress(AssertionError):
                         until(pool.last_worker, "a worker", timeout=0.2)
             queues = [store.topic(name) for name in store.topics() if ".queue." in name]
-            until(lambda: not any(one.scheduled_count() for one in queues), "the last delay")
+            until(lambda: not any(queue.scheduled_count() for queue in queues), "the last delay")
             pool.commands[-1].signal(signal.SIGTERM)
             pool.start("--burst")
             pool.commands[-1].succeed(timeout=600)
@@ -154,9 +155,13 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
         check_counts(backend.task_store)
         store.compact()
         assert len(queues) == 6
-        assert [one.beginning_offsets() for one in queues] == [one.end_offsets() for one in queues]
-        sizes = {one.topic: one.size_bytes for one in store.admin.partition_stats() if ".queue." in one.topic}
-        assert sizes == {one.name: 0 for one in queues}
+        assert [queue.beginning_offsets() for queue in queues] == [queue.end_offsets() for queue in queues]
+        sizes = {
+            partition.topic: partition.size_bytes
+            for partition in store.admin.partition_stats()
+            if ".queue." in partition.topic
+        }
+        assert sizes == {queue.name: 0 for queue in queues}
         assert not list(store.topic("django.default.unfinished").items())
         assert store.check().ok
     print(f"{len(enqueued)} tasks: {dict(outcomes)}, {refused} cancellations refused; killed: {dict(Counter(victims))}")

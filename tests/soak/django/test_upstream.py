@@ -104,14 +104,14 @@ class Guide:
 
     def __init__(self, source: Path) -> None:
         text = (source / "docs" / "topics" / "tasks.txt").read_text("utf-8")
-        blocks = [textwrap.dedent(one) for one in (*LITERAL_BLOCK.findall(text), *SESSION.findall(text))]
-        self.unused = [one for one in blocks if not one.startswith("TASKS") and "backend.results" not in one]
+        blocks = [textwrap.dedent(block) for block in (*LITERAL_BLOCK.findall(text), *SESSION.findall(text))]
+        self.unused = [block for block in blocks if not block.startswith("TASKS") and "backend.results" not in block]
         """Without those that select another backend, or inspect the dummy backend."""
 
     def take(self, text: str) -> str:
         """Return the first unused example that contains a text."""
-        self.unused.remove(found := next(one for one in self.unused if text in one))
-        return found
+        self.unused.remove(example := next(block for block in self.unused if text in block))
+        return example
 
     def session(self, text: str) -> str:
         """Return code that enters the lines of an interactive example, and answers with their values or errors."""

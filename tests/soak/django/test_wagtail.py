@@ -90,7 +90,7 @@ def test_every_published_page_is_found_by_search(
         check_counts(tasks)
         counts = tasks.counts()
         print(f"{counts}: {len(canceled)} canceled while running")
-        errors = [error.message for one in tasks.find() for error in one.errors]
+        errors = [error.message for task in tasks.find() for error in task.errors]
 
     other_errors = [error for error in errors if not error.startswith("TaskCanceledError")]
     assert len(errors) - len(other_errors) == len(canceled)

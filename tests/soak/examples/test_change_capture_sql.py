@@ -32,7 +32,8 @@ KILLS: Final = 20
 BACKLOG: Final = 10_000
 """The unread offsets of each topic when a runner starts: more than two chunks."""
 TIMEOUT_SECONDS: Final = 300
-TABLE, STREAM = "shop.public.orders", "log.public.orders"
+TABLE = "shop.public.orders"
+STREAM = "log.public.orders"
 TABLE_SETTINGS: Final = {
     "decimal.handling.mode": "string",
     "topic.creation.default.cleanup.policy": "compact",
@@ -131,7 +132,10 @@ def ends(store: kafkalite.Store) -> dict[str, int]:
 def positions(store: kafkalite.Store) -> dict[str, int]:
     """Return the sum of each query's committed offsets."""
     groups = [group for group in store.admin.groups() if group.group_id.startswith("sql-")]
-    return {group.group_id.split("-")[1]: sum(one.committed or 0 for one in group.partitions) for group in groups}
+    return {
+        group.group_id.split("-")[1]: sum(partition.committed or 0 for partition in group.partitions)
+        for group in groups
+    }
 
 
 def kill_runner(store: kafkalite.Store, location: str, database: str, name: str, delay_seconds: float) -> bool:
@@ -161,12 +165,12 @@ def catch_up_and_compare(store: kafkalite.Store, path: Path, database: str) -> N
         runner.succeed(timeout=TIMEOUT_SECONDS)
 
     def compare(name: str, columns: str, query: str) -> None:
-        found = store.sql(f"SELECT {columns} FROM {name} ORDER BY 1").arrow().to_pylist()
+        actual = store.sql(f"SELECT {columns} FROM {name} ORDER BY 1").arrow().to_pylist()
         expected = in_postgres(database, f"{query} ORDER BY 1")
         for row in expected:
             if row.get("mean") is not None:
                 row["mean"] = pytest.approx(float(row["mean"]), rel=1e-12)
-        assert found == expected
+        assert actual == expected
 
     groups = 'SELECT customer COLLATE "C", count(*) AS n{} FROM orders GROUP BY 1'
     amounts = ", count(amount) AS priced, sum(amount) AS total, avg(amount) AS mean"

@@ -13,7 +13,9 @@ import kafkalite
 from tests.kit import chat_site
 from tests.kit.forks import until
 
-STREAMS, ROUNDS, RELOADS = 50, 3, 10
+STREAMS = 50
+ROUNDS = 3
+RELOADS = 10
 MODEL = r"""
 import secrets
 from pathlib import Path

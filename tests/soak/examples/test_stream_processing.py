@@ -154,8 +154,8 @@ def results() -> Results:
 
 def committed(store: kafkalite.Store) -> int:
     """The number of flights that the pipeline has committed."""
-    partitions = [one for group in store.admin.groups() for one in group.partitions]
-    return sum(one.committed or 0 for one in partitions if one.topic == "flights")
+    partitions = [partition for group in store.admin.groups() for partition in group.partitions]
+    return sum(partition.committed or 0 for partition in partitions if partition.topic == "flights")
 
 
 def delete_store() -> None:
@@ -239,13 +239,13 @@ def test_the_join_is_the_same_whichever_topic_arrives_first(order: str, python: 
     end = inputs["weather"][0].timestamp_ms + 48 * HOUR
     for name, records in inputs.items():
         with kafkalite.connect("flights.klite") as store:
-            rows = [(one.value, one.key, one.timestamp_ms) for one in records if one.timestamp_ms < end]
+            rows = [(record.value, record.key, record.timestamp_ms) for record in records if record.timestamp_ms < end]
             values, keys, timestamps = zip(*rows, strict=True)
             store.topic(name).append_many(values, keys=keys, timestamps_ms=timestamps)
         run(python, "pipeline.py")
         with kafkalite.connect("flights.klite") as store:
             [group] = store.admin.groups()
-            assert [one.committed for one in group.partitions if one.topic == name] == [len(rows)]
+            assert [partition.committed for partition in group.partitions if partition.topic == name] == [len(rows)]
     assert results()["joined"] == [row for row in expected["joined"] if row[1] < end]
 
 

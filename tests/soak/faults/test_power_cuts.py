@@ -45,7 +45,8 @@ def test_every_scenario_survives_many_power_cuts(
 
 def test_random_scenarios_survive_random_power_cuts(workshop: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """KAFKALITE_LONG_SECONDS says for how long."""
-    until, round_number = time.monotonic() + LONG_SECONDS, 0
+    until = time.monotonic() + LONG_SECONDS
+    round_number = 0
     while time.monotonic() < until:
         round_number += 1
         draw = random.Random(seed + round_number)
@@ -57,9 +58,9 @@ def test_random_scenarios_survive_random_power_cuts(workshop: Path, monkeypatch:
             root / layout, root, lambda scribe, steps=steps: at_random(scribe, steps), durability=durability
         )
         judge = RecoveryChecker(f"round {round_number} {layout} {durability}", workshop / "place")
-        found = list(cuts(recording, seed + round_number, torn_fates=4))
-        judge.judge_all(recording, found)
-        cut_again(judge, recording, draw.choice(found), seed + round_number, depth=3)
+        all_cuts = list(cuts(recording, seed + round_number, torn_fates=4))
+        judge.judge_all(recording, all_cuts)
+        cut_again(judge, recording, draw.choice(all_cuts), seed + round_number, depth=3)
         assert judge.complaints == [], f"round {round_number}"
 
 

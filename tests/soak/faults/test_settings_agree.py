@@ -13,7 +13,7 @@ def test_settings_agree_on_more_scripts(scratch: Path, seed: int) -> None:
     """Longer ones, a new one for each setting."""
     for number, (name, world) in enumerate(WORLDS.items()):
         steps = script(seed + number, LENGTH + round(4 * LONG_SECONDS))
-        wanted = play(steps, World(), scratch / f"defaults-{number}")
-        found = play(steps, world, scratch / f"found-{number}")
-        print(f"{name}: script of seed {seed + number}, {sum(map(len, found.contents.values()))} records")
-        assert list(first_difference(wanted, found, steps)) == []
+        expected = play(steps, World(), scratch / f"defaults-{number}")
+        actual = play(steps, world, scratch / f"found-{number}")
+        print(f"{name}: script of seed {seed + number}, {sum(map(len, actual.contents.values()))} records")
+        assert list(first_difference(expected, actual, steps)) == []

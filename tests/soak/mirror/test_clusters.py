@@ -26,13 +26,16 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if running := os.environ.get("KAFKALITE_BROKER"):
         yield running
         return
-    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1) as found:
-        yield found.bootstrap
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1) as cluster:
+        yield cluster.bootstrap
 
 
 def digests(found: Rows) -> dict[tuple[str, int], tuple[int, str]]:
     """Count and hash of each partition's records: pytest takes hours to show how millions of records differ."""
-    return {place: (len(some), hashlib.sha256(repr(some).encode()).hexdigest()) for place, some in found.items()}
+    return {
+        place: (len(partition_rows), hashlib.sha256(repr(partition_rows).encode()).hexdigest())
+        for place, partition_rows in found.items()
+    }
 
 
 def unread(store: kafkalite.Store) -> Rows:
@@ -40,12 +43,12 @@ def unread(store: kafkalite.Store) -> Rows:
     (group,) = [group for group in store.admin.groups() if group.group_id == "billing"]
     topic = store.topic("orders")
     return {
-        ("orders", one.partition): [
+        ("orders", partition.partition): [
             (record.timestamp_ms, record.key, record.value)
-            for record in topic.read(one.partition, start=one.committed or 0)
+            for record in topic.read(partition.partition, start=partition.committed or 0)
         ]
-        for one in group.partitions
-        if one.topic == "orders"
+        for partition in group.partitions
+        if partition.topic == "orders"
     }
 
 

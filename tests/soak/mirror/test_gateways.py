@@ -41,26 +41,26 @@ Mirror(sys.argv[1], sys.argv[2], rename={"sensors": "readings"}, progress=show).
 def description(bootstrap: str) -> tuple[int, dict[str, object]]:
     """The topic's partition count, and each setting with its origin, according to Kafka."""
     admin = AdminClient({"bootstrap.servers": bootstrap})
-    (found,) = admin.describe_configs([ConfigResource(ResourceType.TOPIC, "readings")]).values()
-    settings: dict[str, object] = {name: (one.value, one.source) for name, one in found.result().items()}
+    (future,) = admin.describe_configs([ConfigResource(ResourceType.TOPIC, "readings")]).values()
+    settings: dict[str, object] = {name: (entry.value, entry.source) for name, entry in future.result().items()}
     return len(admin.list_topics("readings").topics["readings"].partitions), settings
 
 
 def committed(bootstrap: str) -> dict[tuple[str, int], list[int]]:
     """The numbers that a plain Kafka consumer reads, by site and source partition."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "check", "enable.partition.eof": True})
-    found: dict[tuple[str, int], list[int]] = {}
+    by_source: dict[tuple[str, int], list[int]] = {}
     for number in range(2):
         consumer.assign([TopicPartition("readings", number, 0)])
         while (message := consumer.poll(60)) is not None and (error := message.error()) is None:
             site, partition, value = (message.value() or b"").decode().split()
             assert int(partition) % 2 == number
-            found.setdefault((site, int(partition)), []).append(int(value))
+            by_source.setdefault((site, int(partition)), []).append(int(value))
         assert message is not None
         assert error is not None
         assert error.code() == KafkaError._PARTITION_EOF
     consumer.close()
-    return found
+    return by_source
 
 
 def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
@@ -118,9 +118,9 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
             assert Mirror(path, url, rename={"sensors": "readings"}).run(until="end").lag == 0
             with kafkalite.connect(path) as store:
                 expected |= {(site, number): end for number, end in store.topic("sensors").end_offsets().items()}
-        found = committed(bootstrap)
-        assert {key: len(numbers) for key, numbers in found.items()} == expected
-        assert [key for key, numbers in found.items() if numbers != list(range(len(numbers)))] == []
+        delivered = committed(bootstrap)
+        assert {key: len(numbers) for key, numbers in delivered.items()} == expected
+        assert [key for key, numbers in delivered.items() if numbers != list(range(len(numbers)))] == []
         assert description(bootstrap) == before
     lines = sum(len((tmp_path / f"{site}.log").read_text().splitlines()) for site in paths)
     print(f"{sum(expected.values())} records, {len(FAULTS)} faults, {lines} log lines")

@@ -114,8 +114,8 @@ class Arena:
 
 
 def _own_bytes(pid: int) -> int:
-    found = re.search(r"RssAnon:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
-    return int(found[1]) * 1024 if found else 0
+    match = re.search(r"RssAnon:\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
+    return int(match[1]) * 1024 if match else 0
 
 
 def finish(path: Path, notes: Path) -> dict[str, int]:
@@ -126,16 +126,23 @@ def finish(path: Path, notes: Path) -> dict[str, int]:
         with store.consumer_group("consumers", [topic]) as group:
             consumed = [
                 *_places(notes, "consumed"),
-                *((one.partition, one.offset) for one in group.records(until="end")),
+                *((record.partition, record.offset) for record in group.records(until="end")),
             ]
         with store.share_group("sharers", [topic], max_delivery_count=100) as sharers:
-            shared = [*_places(notes, "shared"), *((one.partition, one.offset) for one in sharers.records(until="end"))]
+            shared = [
+                *_places(notes, "shared"),
+                *((record.partition, record.offset) for record in sharers.records(until="end")),
+            ]
         with store.consumer_group("copiers", [topic], enable_auto_commit=False) as group:
             while True:
                 with store.transaction(group) as transaction:
                     records = group.poll(timeout=1)
-                    for one in records:
-                        transaction.send(target, b"%d %d" % (one.partition, one.offset), partition=one.partition)
+                    for source_record in records:
+                        transaction.send(
+                            target,
+                            b"%d %d" % (source_record.partition, source_record.offset),
+                            partition=source_record.partition,
+                        )
                 if not records:
                     break
         copied = Counter(tuple(map(int, record.value.split())) for record in target.read())

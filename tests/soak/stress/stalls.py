@@ -55,8 +55,8 @@ def serve(path: str, advertised: str) -> None:
 
     def stall(step: str) -> None:
         with contextlib.suppress(FileNotFoundError):
-            wanted, seconds = json.loads(order.read_text())
-            if step == wanted:
+            stalled_step, seconds = json.loads(order.read_text())
+            if step == stalled_step:
                 time.sleep(seconds)
                 order.unlink()
 
@@ -136,16 +136,16 @@ class Stalls:
             for name, store in stores.items():
                 readers += [pool.submit(self._copy, store, name), pool.submit(self._query, store, name)]
             choices = random.Random(self._seed)
-            while not is_enough() and not any(one.done() for one in writers + readers):
+            while not is_enough() and not any(future.done() for future in writers + readers):
                 time.sleep(choices.uniform(0, 2 * TIMEOUT_S))
                 self._stall(choices.choice(KINDS), choices.uniform(1.2, 3) * TIMEOUT_S, server.pid, network)
             self._is_stalling = False
-            for one in writers:
-                one.result()
-            until(lambda: any(one.done() for one in readers) or self._has_caught_up(local), "the readers", 300)
+            for future in writers:
+                future.result()
+            until(lambda: any(future.done() for future in readers) or self._has_caught_up(local), "the readers", 300)
             self._stop()
-            for one in readers:
-                one.result()
+            for future in readers:
+                future.result()
             self._compare(local)
 
     def _stop(self) -> None:
@@ -185,15 +185,16 @@ class Stalls:
 
     def _produce(self, bootstrap: str) -> None:
         producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": "events", "log_level": 0})
-        choices, number = random.Random(self._seed + 1), 1
+        choices = random.Random(self._seed + 1)
+        number = 1
         self._repeat(producer.init_transactions)
         is_last = False
         while not is_last:
             is_last = not self._is_stalling
             ids = range(number, number := number + choices.randint(1, 9))
             producer.begin_transaction()
-            for one in ids:
-                producer.produce("events", json.dumps({"id": one}), timestamp=one * EVENT_MS)
+            for event_id in ids:
+                producer.produce("events", json.dumps({"id": event_id}), timestamp=event_id * EVENT_MS)
             producer.flush()
             is_committed = is_last or choices.random() < 0.8
             self._repeat(producer.commit_transaction if is_committed else producer.abort_transaction)
@@ -257,7 +258,8 @@ class Stalls:
                 time.sleep(0.01)
 
     def _look_up(self, store: kafkalite.Store) -> None:
-        register, seen = store.topic("register", key=str, value=int), 0
+        register = store.topic("register", key=str, value=int)
+        seen = 0
         while self._is_running:
             oldest = max(seen, self._acknowledged)
             record: Any = register.get("k")
@@ -270,9 +272,11 @@ class Stalls:
 
     def _closed_windows(self) -> list[dict[str, int]]:
         ids = defaultdict(list)
-        for one in self._committed:
-            ids[one * EVENT_MS // WINDOW_MS * WINDOW_MS].append(one)
-        return [{"start": start, "n": len(some), "total": sum(some)} for start, some in ids.items()][:-1]
+        for event_id in self._committed:
+            ids[event_id * EVENT_MS // WINDOW_MS * WINDOW_MS].append(event_id)
+        return [{"start": start, "n": len(window_ids), "total": sum(window_ids)} for start, window_ids in ids.items()][
+            :-1
+        ]
 
     def _has_caught_up(self, store: kafkalite.Store) -> bool:
         time.sleep(0.2)
@@ -285,11 +289,11 @@ class Stalls:
             return [record.value for record in store.topic(name, value=kafkalite.JSON).read()]
 
         for name in ("events", "local_copy", "remote_copy"):
-            assert [one["id"] for one in values(name)] == self._committed, name
+            assert [event["id"] for event in values(name)] == self._committed, name
         for name in ("local_windows", "remote_windows"):
             rows = [{column: row[column] for column in ("start", "n", "total")} for row in values(name)]
             assert sorted(rows, key=lambda row: row["start"]) == self._closed_windows(), name
-        assert [one.value for one in store.topic("numbers", value=int).read()] == list(range(self._mirrored))
+        assert [record.value for record in store.topic("numbers", value=int).read()] == list(range(self._mirrored))
         register = [record.value for record in store.topic("register", key=str, value=int).read()]
         assert register == sorted(set(register))
         self.counts.update(events=len(self._committed), mirrored=self._mirrored, windows=len(self._closed_windows()))

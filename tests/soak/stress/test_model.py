@@ -1,4 +1,4 @@
-"""The model of features together, round after round, for KAFKALITE_STRESS_SECONDS."""
+"""Runs the model that combines all features, round after round, for KAFKALITE_STRESS_SECONDS."""
 
 import gc
 import os
@@ -31,7 +31,8 @@ def resources(folder: Path) -> dict[str, int]:
 @pytest.mark.usefixtures("small_chunks")
 def test_no_reader_loses_or_repeats_a_record(seed: int, tmp_path: Path) -> None:
     counts, folder = Counter[str](), tmp_path / "round"
-    end, first = time.monotonic() + SECONDS, None
+    end = time.monotonic() + SECONDS
+    first = None
     while first is None or time.monotonic() < end:
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()

@@ -7,7 +7,8 @@ import time
 from kafkalite import DoNotRetry
 from kafkalite.tasks import TaskContext, Tasks
 
-STEPS, KEYS = 4, 7
+STEPS = 4
+KEYS = 7
 LONG_SECONDS = 4
 """A task that takes this long is stopped by a cancellation. A step usually returns first."""
 app = Tasks(os.environ["BANK_STORE"], max_lost_workers=20)

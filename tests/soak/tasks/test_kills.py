@@ -30,7 +30,8 @@ from tests.kit import procs
 from tests.kit.forks import until
 from tests.kit.ports import reserve_port
 
-KILLS, CHAINS_PER_KILL = 50, 110
+KILLS = 50
+CHAINS_PER_KILL = 110
 DEPLOYS = {12: 0, 17: 1, 32: 1, 37: 0}
 """The pool that gets the next version, by round. The application gets it in the rounds 10 and 30."""
 RESTART = 25
@@ -84,8 +85,8 @@ def check_steps(bank: Any, states: dict[str, TaskState], firsts: list[str], canc
     finals = Counter(record.key.decode() for record in store.read(["tasks.successful", "tasks.failed"]))
     assert finals == Counter(list(states))
     ledger = list(store.topic("ledger", key=str, value=str).read())
-    assert Counter(one.key for one in ledger) == Counter(
-        one.id for one in states.values() if one.status == "SUCCESSFUL"
+    assert Counter(record.key for record in ledger) == Counter(
+        state.id for state in states.values() if state.status == "SUCCESSFUL"
     )
 
     # A chain ends before its step that fails or is canceled.
@@ -98,11 +99,11 @@ def check_steps(bank: Any, states: dict[str, TaskState], firsts: list[str], canc
             failing_chains.discard(arguments["chain"])
 
     expected = Counter(f"step {chain} {number}" for chain, length in enumerate(lengths) for number in range(length))
-    assert Counter(one.value for one in ledger if one.value.startswith("step")) == expected
-    totals = {int(one.key): int(one.value) for one in store.topic("totals").items()}
+    assert Counter(record.value for record in ledger if record.value.startswith("step")) == expected
+    totals = {int(record.key): int(record.value) for record in store.topic("totals").items()}
     assert totals == Counter(chain % bank.KEYS for chain, length in enumerate(lengths) if length == bank.STEPS)
-    assert {one.id for one in states.values() if one.is_canceled} == canceled
-    assert sum(one.status == "FAILED" for one in states.values()) == len(canceled) + len(failing_chains)
+    assert {state.id for state in states.values() if state.is_canceled} == canceled
+    assert sum(state.status == "FAILED" for state in states.values()) == len(canceled) + len(failing_chains)
 
 
 def check_unique(app: Any, indexed: list[tuple[int, str]]) -> None:
@@ -119,8 +120,8 @@ def check_unique(app: Any, indexed: list[tuple[int, str]]) -> None:
 
 
 def checked_due_times(runs: list[Any], periods: list[list[float]]) -> int:
-    assert len({one.run_after for one in runs}) == len(runs) > 10
-    for before, run in pairwise(sorted(runs, key=lambda one: one.run_after)):
+    assert len({cron_run.run_after for cron_run in runs}) == len(runs) > 10
+    for before, run in pairwise(sorted(runs, key=lambda cron_run: cron_run.run_after)):
         assert before.finished_at <= run.enqueued_at >= run.run_after
         free = before.finished_at.timestamp() + COMMIT_SECONDS
         for skipped in range(2 * math.ceil(free / 2), round(run.run_after.timestamp()), 2):
@@ -135,14 +136,14 @@ def checked_due_times(runs: list[Any], periods: list[list[float]]) -> int:
 def bank(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.setenv("BANK_STORE", str(tmp_path / "bank.klite"))
     monkeypatch.setenv("BANK_VERSION", "2")
-    found = SimpleNamespace(**runpy.run_path(str(Path(__file__).with_name("bank.py"))))
-    with contextlib.closing(found.app):
-        found.app.store.topic("ledger")
-        found.app.store.topic("totals", key_index=True)
+    application = SimpleNamespace(**runpy.run_path(str(Path(__file__).with_name("bank.py"))))
+    with contextlib.closing(application.app):
+        application.app.store.topic("ledger")
+        application.app.store.topic("totals", key_index=True)
         # The checks read the history of the states.
-        found.app.task_store.topics.states.alter(cleanup_policy="delete", retention_ms=-1)
-        yield found
-        assert found.app.store.check().ok
+        application.app.task_store.topics.states.alter(cleanup_policy="delete", retention_ms=-1)
+        yield application
+        assert application.app.store.check().ok
 
 
 @pytest.mark.needs("signals")
@@ -153,7 +154,7 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
     serve = [*KAFKALITE, "serve", app.store.location, "--port", str(port)]
 
     def backlog() -> list[TaskState]:
-        return [one for one in app.find("READY", "RUNNING") if one.name != "tick"]
+        return [state for state in app.find("READY", "RUNNING") if state.name != "tick"]
 
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(procs.Child(serve))
@@ -187,13 +188,15 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
             pool.commands[-1].signal(signal.SIGTERM)
             pool.commands[-1].succeed()
 
-    states = {one.id: one for one in app.find("SUCCESSFUL", "FAILED")}
+    states = {state.id: state for state in app.find("SUCCESSFUL", "FAILED")}
     check_steps(bank, states, firsts, canceled)
     check_unique(app, indexed)
     check_counts(app.task_store)
     ticks = checked_due_times(list(app.find("SUCCESSFUL", name="tick")), pools[0].periods + pools[1].periods)
-    lost = sum(one.lost_workers for one in states.values())
-    blocked = len({one.key for one in app.task_store.topics.states.read() if b"has no task" in (one.value or b"")})
+    lost = sum(state.lost_workers for state in states.values())
+    blocked = len(
+        {record.key for record in app.task_store.topics.states.read() if b"has no task" in (record.value or b"")}
+    )
     print(f"{app.counts()}: {len(canceled)} canceled, {lost} lost workers, {blocked} met old code, {ticks} cron runs")
     stopped = Counter(state.name.rstrip("012") for state in states.values() if was_canceled_while_running(state))
     print(f"canceled while running: {dict(stopped)}")

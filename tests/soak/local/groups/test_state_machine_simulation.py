@@ -9,7 +9,8 @@ from tests.unit.local.groups.state_machine_simulation_kit import EVENTS, SEEDS
 
 def test_random_events_reach_every_transition() -> None:
     """The table allows nothing that cannot happen."""
-    seen, refused = set(), 0
+    seen = set()
+    refused = 0
     for seed in SEEDS:
         world = World(seed)
         world.run(EVENTS)

@@ -155,8 +155,10 @@ class Application:
         self.counts["complete purges"] += 1
         self.history.purged |= self._deleted
         for name in NAMES:
-            found = search_files(self._hosts.store(name).glob("*.segment"), PERSONAL)
-            self.problems += [f"host {name}, right after a purge: {one}" for one in check_purges(self.history, found)]
+            occurrences = search_files(self._hosts.store(name).glob("*.segment"), PERSONAL)
+            self.problems += [
+                f"host {name}, right after a purge: {problem}" for problem in check_purges(self.history, occurrences)
+            ]
 
     def _append_bulk(self, store: kafkalite.Store) -> None:
         if size := self.bulk_bytes:

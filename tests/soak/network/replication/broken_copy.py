@@ -21,7 +21,8 @@ from tests.soak.network.replication.network import NAMES
 BREAKS = ("reset", "drop", "reset", "drop", "reset")
 DROP_S = 12
 MB = 1_000_000
-RECORD_BYTES, APPEND_BYTES = 100_000, 10_000
+RECORD_BYTES = 100_000
+APPEND_BYTES = 10_000
 SEGMENTS = 30
 """A store of 2 GB has segments of the default size, and a smaller one has as many."""
 COPY_S = 30
@@ -61,7 +62,7 @@ def break_link(hosts: Hosts, leader: str, follower: str, start: int, size: int) 
 
 
 def checksums(store: kafkalite.Store, topic: str) -> list[tuple[int, int]]:
-    return [(one.offset, zlib.crc32(one.value or b"")) for one in store.topic(topic, create=False).read()]
+    return [(record.offset, zlib.crc32(record.value or b"")) for record in store.topic(topic, create=False).read()]
 
 
 def main(size: int) -> Iterator[str]:

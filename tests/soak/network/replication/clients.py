@@ -37,7 +37,8 @@ class Clients:
     """All clients. They start at once."""
 
     def __init__(self, hosts: Hosts, seed: int) -> None:
-        self._hosts, self._seed = hosts, seed
+        self._hosts = hosts
+        self._seed = seed
         self.acknowledged: dict[int, tuple[int, int | None]] = {}
         """Partition and offset of each record of the idempotent producer."""
         self.outcomes: dict[int, str] = {}
@@ -107,7 +108,8 @@ class Clients:
                 self.acknowledged[number_of(message.value())] = message.partition(), message.offset()
 
         settings = {"enable.idempotence": True, "linger.ms": 20, "message.timeout.ms": 0, "request.timeout.ms": 8000}
-        producer, count = Producer(self._settings(settings)), 0
+        producer = Producer(self._settings(settings))
+        count = 0
         while not self._stop_writing.wait(0.1):
             if len(producer) < 400:
                 for number in range(count, count + 10):
@@ -126,7 +128,9 @@ class Clients:
 
     def _transact(self) -> None:
         """Transactions over two partitions and a compacted topic. A third of them is aborted."""
-        draw, number, producer = random.Random(self._seed), 0, None
+        draw = random.Random(self._seed)
+        number = 0
+        producer = None
         while not self._stop_writing.wait(0.1):
             try:
                 producer = producer if producer is not None else self._transactional("tx")
@@ -170,11 +174,11 @@ class Clients:
             consumer.assign([TopicPartition(topic, number, 0) for topic, number in [*CHECKED, ("table", 0)]])
             while not self._stop_reading.is_set():
                 messages: list[Any] = consumer.consume(500, 0.5)
-                for one in messages:
-                    if one.error():
-                        self.errors[f"consumer: {one.error().name()}"] += 1
+                for message in messages:
+                    if message.error():
+                        self.errors[f"consumer: {message.error().name()}"] += 1
                     else:
-                        self.assigned[one.topic(), one.partition()].append((one.offset(), one.value()))
+                        self.assigned[message.topic(), message.partition()].append((message.offset(), message.value()))
 
     def read_locally(self) -> None:
         """Read each host's store directly, between two faults. What a process has read there must stay."""
@@ -182,7 +186,7 @@ class Clients:
             seen = self.local[name]
             with kafkalite.connect(self._hosts.store(name), create=False) as store:
                 topic, start = store.topic("log"), seen[-1][0] + 1 if seen else 0
-                seen += [(one.offset, one.value) for one in topic.read(0, start=start)]
+                seen += [(record.offset, record.value) for record in topic.read(0, start=start)]
 
     def _start(self, name: str, *options: str) -> "subprocess.Popen[bytes]":
         with (self._hosts.directory / f"{name}.log").open("ab") as log:
@@ -208,12 +212,14 @@ def _copy_some(consumer: Consumer, producer: Producer) -> None:
     first: Any = consumer.poll(0.5)
     if first is None or first.error():
         return
-    member, found = consumer.consumer_group_metadata(), [first]
-    while len(found) < 10 and (more := consumer.poll(0)) is not None and not more.error():
-        found.append(more)
+    member, batch = consumer.consumer_group_metadata(), [first]
+    while len(batch) < 10 and (more := consumer.poll(0)) is not None and not more.error():
+        batch.append(more)
     producer.begin_transaction()
-    for one in found:
-        producer.produce("out", one.value(), partition=one.partition())
-    offsets = {one.partition(): TopicPartition("log", one.partition(), one.offset() + 1) for one in found}
+    for message in batch:
+        producer.produce("out", message.value(), partition=message.partition())
+    offsets = {
+        message.partition(): TopicPartition("log", message.partition(), message.offset() + 1) for message in batch
+    }
     producer.send_offsets_to_transaction(list(offsets.values()), member, 30)
     producer.commit_transaction(30)

@@ -1,4 +1,4 @@
-"""What the clients of `partitions` were told, and the rules that a store must keep. It does not use kafkalite."""
+"""The responses that the clients of `partitions` got, and the invariants to check. It does not use kafkalite."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
@@ -36,8 +36,8 @@ class History:
 
 
 def check_events(history: History, events: Sequence[Event]) -> Iterator[str]:
-    stored, last = {one.name: one.offset for one in events}, dict[str, int]()
-    for name, count in Counter(one.name for one in events).items():
+    stored, last = {event.name: event.offset for event in events}, dict[str, int]()
+    for name, count in Counter(event.name for event in events).items():
         if count > 1:
             yield f"repeated: event {name} is stored {count} times"
         if history.appends.get(name, "conflict") == "conflict":
@@ -71,5 +71,5 @@ def check_purges(history: History, found: Mapping[bytes, set[str]]) -> Iterator[
 
 def longest_pause(acknowledged: Sequence[float], begin: float, end: float) -> float:
     """The longest time without an acknowledgment between `begin` and `end`."""
-    times = [begin, *(one for one in acknowledged if begin < one < end), end]
+    times = [begin, *(acknowledged_at for acknowledged_at in acknowledged if begin < acknowledged_at < end), end]
     return max(later - earlier for earlier, later in pairwise(times))

@@ -24,7 +24,7 @@ from tests.soak.network.replication import network, skewed_host
 from tests.soak.network.replication.network import ADDRESSES, NAMES, REPLICATION_PORT
 
 PEERS = ",".join(f"{name}={ADDRESSES[name]}" for name in NAMES)
-BOOTSTRAP = ",".join(one.bootstrap for one in parse_peers(PEERS).values())
+BOOTSTRAP = ",".join(peer.bootstrap for peer in parse_peers(PEERS).values())
 URL = f"kafka://{BOOTSTRAP}"
 LOGIN = {
     "security.protocol": "SASL_SSL",
@@ -79,12 +79,12 @@ class Hosts:
 
     def etcd(self, name: str) -> list[int]:
         """The process id of a host's etcd, which survives if only the host is killed."""
-        found = []
+        pids = []
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             with contextlib.suppress(OSError):
                 if f"{self.store(name)}-etcd".encode() in path.read_bytes():
-                    found.append(int(path.parent.name))
-        return found
+                    pids.append(int(path.parent.name))
+        return pids
 
     def kill(self, names: Iterable[str], *, with_etcd: bool = True) -> None:
         for name in set(names) & self.running.keys():
@@ -116,7 +116,9 @@ class Hosts:
     def stop_in_sync(self) -> None:
         """Kill the hosts, once each has published everything that was acknowledged."""
         published = self.leader_and_status()[1]["published"]
-        wait_until(lambda: all(one.get("published", 0) >= published for one in self.statuses().values()), "publishing")
+        wait_until(
+            lambda: all(status.get("published", 0) >= published for status in self.statuses().values()), "publishing"
+        )
         self.kill(NAMES)
 
     def tracebacks(self) -> Iterator[str]:
@@ -162,7 +164,9 @@ class Fault:
     """One fault in a healthy cluster. Each public method except `inject` is a kind."""
 
     def __init__(self, hosts: Hosts, draw: random.Random, leader: str) -> None:
-        self._hosts, self._draw, self._leader = hosts, draw, leader
+        self._hosts = hosts
+        self._draw = draw
+        self._leader = leader
         self._followers = draw.sample([name for name in NAMES if name != leader], 2)
         self._victim = draw.choice([leader, self._followers[0]])
 
@@ -219,9 +223,9 @@ class Fault:
         """Flip a bit of the oldest frame, and wait until the store was replaced, or the cleaner freed that frame."""
         at = segment.HEADER_SIZE
         for path in sorted(self._hosts.store(self._victim).glob("*.segment")):
-            found = _read(path, at)
-            if any(found):
-                damaged = bytearray(found)
+            chunk = _read(path, at)
+            if any(chunk):
+                damaged = bytearray(chunk)
                 damaged[10] ^= 1
                 with path.open("r+b") as file:
                     os.pwrite(file.fileno(), damaged, at)
@@ -241,7 +245,7 @@ class Fault:
         time.sleep(5)
 
     def block_random_links(self) -> None:
-        for link in self._draw.sample([(one, two) for one in NAMES for two in NAMES if one != two], 3):
+        for link in self._draw.sample([(source, two) for source in NAMES for two in NAMES if source != two], 3):
             network.block([link], self._draw.choice((REPLICATION_PORT, None)))
         time.sleep(3)
 

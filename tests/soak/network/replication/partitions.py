@@ -54,7 +54,8 @@ class Fault:
         self._follower, self._third = self._draw.sample([name for name in NAMES if name != leader], 2)
         self._victim = self._draw.choice((leader, leader, self._follower))
         self._hold_s = self._draw.uniform(3, 5)
-        self.kind, self.description = kind, kind
+        self.kind = kind
+        self.description = kind
         self.link = self._draw.choice(LINKS.get(kind, (FAST, SLOW, LOSSY, SLOW_AND_LOSSY)))
         self.max_pause_s = MAX_PAUSE_S if is_in_sync else None
         """None if the connected majority may lack records."""
@@ -236,15 +237,17 @@ class Run:
     def check(self) -> Iterator[str]:
         history, contents = self.application.history, []
         for name in NAMES:
-            found = search_store(self.hosts.store(name), PERSONAL)
-            yield from (f"host {name}: {problem}" for problem in check_purges(history, found))
-            if KEPT not in found:
+            occurrences = search_store(self.hosts.store(name), PERSONAL)
+            yield from (f"host {name}: {problem}" for problem in check_purges(history, occurrences))
+            if KEPT not in occurrences:
                 yield f"host {name}: the search does not find a value that was not deleted"
             with kafkalite.connect(self.hosts.store(name), create=False) as store:
                 yield from (f"host {name}: {problem}" for problem in store.check().problems)
-                people = [(one.offset, one.value) for one in store.topic("people", create=False).read()]
+                people = [(record.offset, record.value) for record in store.topic("people", create=False).read()]
                 contents.append((list(map(event_of, events_of(store).read())), steps_of(store), people))
-        yield from (f"{name} differs from a" for name, one in zip(NAMES, contents, strict=True) if one != contents[0])
+        yield from (
+            f"{name} differs from a" for name, content in zip(NAMES, contents, strict=True) if content != contents[0]
+        )
         yield from check_events(history, contents[0][0])
         yield from check_steps(history, contents[0][1])
         yield from self.hosts.tracebacks()
@@ -253,9 +256,11 @@ class Run:
 
     def report(self) -> None:
         history, faults = self.application.history, [fault for _, fault in self.pauses]
-        appends = Counter(one if isinstance(one, str) else "acknowledged" for one in history.appends.values())
-        print(f"faults injected: {len(faults)} {dict(Counter(one.kind for one in faults))}")
-        print(f"links: {dict(Counter(one.link.name for one in faults))}")
+        appends = Counter(
+            outcome if isinstance(outcome, str) else "acknowledged" for outcome in history.appends.values()
+        )
+        print(f"faults injected: {len(faults)} {dict(Counter(fault.kind for fault in faults))}")
+        print(f"links: {dict(Counter(fault.link.name for fault in faults))}")
         print(f"elections: {self.epochs[-1] - self.epochs[0]}; copies: at least {len(self.replicas) - len(NAMES)}")
         print(f"appends: {dict(appends)}; lookups: {len(history.lookups)}; purged values: {len(history.purged)}")
         print(f"tasks: {dict(Counter(history.tasks.values()))}; {dict(self.application.counts)}")
@@ -266,12 +271,12 @@ class Run:
             None: "in overlapping faults",
         }
         for limit, title in titles.items():
-            if pauses := [(pause_s, one.description) for pause_s, one in self.pauses if one.max_pause_s == limit]:
+            if pauses := [(pause_s, fault.description) for pause_s, fault in self.pauses if fault.max_pause_s == limit]:
                 print(f"longest pause {title}: {max(pauses)[0]:.1f} s of {len(pauses)} faults, in {max(pauses)[1]}")
 
 
 def steps_of(store: kafkalite.Store) -> list[int]:
-    return [int(one.value or b"") for one in store.topic("steps", create=False).read()]
+    return [int(record.value or b"") for record in store.topic("steps", create=False).read()]
 
 
 def main(count: int, seed: int, kinds: Sequence[str]) -> bool:

@@ -38,7 +38,7 @@ def create_store(hosts: Hosts) -> None:
 
 def read(store: Store, partitions: Sequence[Partition]) -> dict[Partition, Log]:
     return {
-        (name, number): [(one.offset, one.value) for one in store.topic(name, create=False).read(number)]
+        (name, number): [(record.offset, record.value) for record in store.topic(name, create=False).read(number)]
         for name, number in partitions
     }
 
@@ -89,7 +89,7 @@ def check_producers(final: Mapping[Partition, Log], clients: Clients) -> Iterato
 def check_readers(final: Mapping[Partition, Log], clients: Clients) -> Iterator[str]:
     with kafkalite.connect(clients.copy, create=False) as copy:
         mirrored = read(copy, CHECKED)
-        selected = sorted(number_of(one.value) for one in copy.topic("selected", create=False).read())
+        selected = sorted(number_of(record.value) for record in copy.topic("selected", create=False).read())
     for place in CHECKED:
         yield from compare(f"assigned consumer {place}", numbers(clients.assigned[place]), numbers(final[place]))
         yield from compare(f"mirror {place}", numbers(mirrored[place]), numbers(final[place]))
@@ -106,7 +106,11 @@ def check(hosts: Hosts, clients: Clients) -> Iterator[str]:
             copies[name] = read(store, [*CHECKED, ("out", 0), ("out", 1), ("table", 0)])
             yield from (f"host {name}: {problem}" for problem in store.check().problems)
     final = copies["a"]
-    yield from (f"{name} differs from a" for name in NAMES if any(copies[name][one] != final[one] for one in CHECKED))
+    yield from (
+        f"{name} differs from a"
+        for name in NAMES
+        if any(copies[name][checked] != final[checked] for checked in CHECKED)
+    )
     yield from check_producers(final, clients)
     yield from check_readers(final, clients)
 
@@ -115,7 +119,7 @@ def wait_for_consumer(hosts: Hosts, clients: Clients) -> None:
     with kafkalite.connect(hosts.store(hosts.leader()), create=False) as store:
         final = read(store, CHECKED)
     end = time.monotonic() + CATCH_UP_S
-    while time.monotonic() < end and any(len(clients.assigned[one]) < len(final[one]) for one in CHECKED):
+    while time.monotonic() < end and any(len(clients.assigned[checked]) < len(final[checked]) for checked in CHECKED):
         time.sleep(0.2)
 
 

@@ -18,7 +18,8 @@ import pytest
 import kafkalite
 from tests.kit.replicas import replicas
 
-WRITERS, KEYS = 8, 100
+WRITERS = 8
+KEYS = 100
 KILLS = int(os.environ.get("KAFKALITE_LEADER_KILLS", "50"))
 
 
@@ -51,7 +52,9 @@ def test_each_keys_history_is_serial_and_has_each_acknowledged_event_once(tmp_pa
     (directory := tmp_path / "hosts").mkdir()
     with replicas(directory) as hosts, kafkalite.connect(hosts.url) as store:
         events = store.topic("events", partitions=4, key_index=True, key=str, value=kafkalite.JSON)
-        writers = [context.Process(target=write, args=(hosts.url, *one, stop)) for one in enumerate(logs)]
+        writers = [
+            context.Process(target=write, args=(hosts.url, *numbered_log, stop)) for numbered_log in enumerate(logs)
+        ]
         for writer in writers:
             writer.start()
         try:

@@ -54,7 +54,7 @@ def test_the_checks_notice_each_violation() -> None:
 
     def violations(*events: Event, lookup: Lookup = history.lookups[0], steps: tuple[int, ...] = (1,)) -> set[str]:
         told = replace(history, lookups=[*history.lookups, lookup])
-        return {one.partition(":")[0] for one in (*check_events(told, events), *check_steps(told, steps))}
+        return {problem.partition(":")[0] for problem in (*check_events(told, events), *check_steps(told, steps))}
 
     assert not violations(first, second)
     assert not violations(first, second, Event(2, "key", "timed out", 1), steps=(3, 1))

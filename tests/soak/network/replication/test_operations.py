@@ -61,7 +61,7 @@ class Load:
         with kafkalite.connect(hosts.url, config=self.tls) as store:
             for name in self._acknowledged:
                 store.topic(name, partitions=1)
-        self._threads = [threading.Thread(target=self._run, args=(one,)) for one in (self._confluent, self._own)]
+        self._threads = [threading.Thread(target=self._run, args=(work,)) for work in (self._confluent, self._own)]
         for thread in self._threads:
             thread.start()
 
@@ -109,7 +109,7 @@ class Load:
         pauses = []
         for topic, times in self._times.items():
             seen = times[:]
-            pauses.append(f"{topic} {max(two - one for one, two in itertools.pairwise(seen)):.2f} s")
+            pauses.append(f"{topic} {max(two - earlier for earlier, two in itertools.pairwise(seen)):.2f} s")
             del times[: len(seen) - 1]
         print(f"{name}: longest pause: {', '.join(pauses)}")
 
@@ -130,7 +130,7 @@ class Load:
             assert acknowledged == [(number, b"%d" % number) for number in range(len(acknowledged))]
             for name in NAMES:
                 with kafkalite.connect(self._hosts.directory / name, create=False) as store:
-                    assert [(one.offset, one.value) for one in store.topic(topic).read()] == acknowledged
+                    assert [(record.offset, record.value) for record in store.topic(topic).read()] == acknowledged
                     assert store.check().ok
             print(f"{topic}: {len(acknowledged)} writes acknowledged, each once on all replicas; none failed")
 
@@ -160,9 +160,9 @@ def loaded(directory: Path, source: Path) -> Iterator[tuple[Replicas, Load]]:
 @pytest.fixture
 def previous(tmp_path: Path) -> Path:
     """The package as of `PREVIOUS`."""
-    found = subprocess.run(["git", "archive", PREVIOUS, "kafkalite"], cwd=ROOT, capture_output=True, check=False)
-    assert not found.returncode, f"fetch the repository's history, or set KAFKALITE_PREVIOUS: {found.stderr!r}"
-    with tarfile.open(fileobj=io.BytesIO(found.stdout)) as archive:
+    archived = subprocess.run(["git", "archive", PREVIOUS, "kafkalite"], cwd=ROOT, capture_output=True, check=False)
+    assert not archived.returncode, f"fetch the repository's history, or set KAFKALITE_PREVIOUS: {archived.stderr!r}"
+    with tarfile.open(fileobj=io.BytesIO(archived.stdout)) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(tmp_path / "previous")
     return tmp_path / "previous"
@@ -206,7 +206,8 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
                 current, hosts.peers, secret = hosts.peers, first, hosts.secret
                 hosts.secret = tmp_path / "cluster.pem"
                 hosts.start()
-                hosts.peers, hosts.secret = current, secret
+                hosts.peers = current
+                hosts.secret = secret
                 hosts.leader()
                 load.step("restart with the first --peers and secret")
         for number, name in enumerate(sorted(left), 6):
@@ -216,11 +217,15 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
         members = list(parse_peers(hosts.peers, Secret(hosts.secret)).values())
         with contextlib.closing(own_etcd(members)) as etcd:
             listed = etcd.call("cluster/member/list", {})["members"]
-        assert {one["name"]: one["peerURLs"] for one in listed} == {one.name: [one.etcd_peer] for one in members}
+        assert {member["name"]: member["peerURLs"] for member in listed} == {
+            member.name: [member.etcd_peer] for member in members
+        }
         for member in members:
             admin = AdminClient({"bootstrap.servers": member.bootstrap, **load.tls})
-            brokers = {one.id: (one.host, one.port) for one in admin.list_topics(timeout=60).brokers.values()}
-            assert brokers == {number: (one.host, one.port) for number, one in enumerate(members, 1)}
+            brokers = {
+                broker.id: (broker.host, broker.port) for broker in admin.list_topics(timeout=60).brokers.values()
+            }
+            assert brokers == {number: (member.host, member.port) for number, member in enumerate(members, 1)}
 
 
 def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
@@ -243,7 +248,8 @@ def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
         shutil.move(directory / f"{name}{suffix}", directory / f"{old}{suffix}")
     hosts.start()
     hosts.leader()
-    new_secret, hosts.secret = hosts.secret, old_secret
+    new_secret = hosts.secret
+    hosts.secret = old_secret
     returned = hosts.spawn(name, old, old_peers)
     hosts.secret = new_secret
     try:

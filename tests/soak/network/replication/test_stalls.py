@@ -61,7 +61,7 @@ class Register:
     def call(self, step: Step, store: kafkalite.Store, topic: Any) -> None:
         before = self.known
         try:
-            found = step(store, topic)
+            observed = step(store, topic)
         except (kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, NotEnoughReplicasError):
             self.counts[f"{step.__name__} timed out"] += 1
             return
@@ -70,9 +70,9 @@ class Register:
             raise
         with self._lock:
             self.counts[step.__name__] += 1
-            self.known = max(self.known, found)
-        if not before <= found <= self.sent:
-            self.problems.append(f"{step.__name__} returned {found}, after {before} was known")
+            self.known = max(self.known, observed)
+        if not before <= observed <= self.sent:
+            self.problems.append(f"{step.__name__} returned {observed}, after {before} was known")
 
     def append(self, store: kafkalite.Store, topic: Any) -> int:
         """A conflict means that the number is stored already, by another writer or by an attempt that timed out."""
@@ -88,10 +88,10 @@ class Register:
 
     def get_in_transaction(self, store: kafkalite.Store, topic: Any) -> int:
         with store.transaction() as transaction:
-            found = transaction.get(topic, KEY)
+            record = transaction.get(topic, KEY)
             transaction.abort()
-        assert found is not None
-        return int(found.value)
+        assert record is not None
+        return int(record.value)
 
     def read_key(self, store: kafkalite.Store, topic: Any) -> int:
         return int(list(topic.read(0, key=KEY, start=max(0, self.known - 50)))[-1].value)
@@ -115,9 +115,12 @@ def stall(hosts: Replicas, kind: str, draw: random.Random, register: Register) -
             hosts.signal(victim, signal.SIGSTOP)
             stack.callback(hosts.signal, victim, signal.SIGCONT)
         if kind != "bucket":
-            others = [one for name, one in hosts.members().items() if name != victim]
-            until(lambda: any(_leads_without(request_status(one), victim) for one in others), f"{victim} is left out")
-            with kafkalite.connect("kafka://" + ",".join(one.bootstrap for one in others)) as store:
+            others = [member for name, member in hosts.members().items() if name != victim]
+            until(
+                lambda: any(_leads_without(request_status(member), victim) for member in others),
+                f"{victim} is left out",
+            )
+            with kafkalite.connect("kafka://" + ",".join(member.bootstrap for member in others)) as store:
                 topic = store.topic("t", key=str, value=int)
                 for _ in range(2):  # the first number may have been stored before the stall
                     register.call(register.append, store, topic)
@@ -131,7 +134,7 @@ def _leads_without(status: dict[str, Any], victim: str) -> bool:
 
 def values(path: Path) -> list[int | None]:
     with kafkalite.connect(path, create=False) as store:
-        return [one.value for one in store.topic("t", key=str, value=int).read()]
+        return [record.value for record in store.topic("t", key=str, value=int).read()]
 
 
 @pytest.mark.needs("etcd")

@@ -1,4 +1,4 @@
-"""Many connections at one time."""
+"""Many concurrent connections."""
 
 import resource
 import selectors
@@ -54,9 +54,9 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
         for client in idle:
             client.call(API_VERSIONS, ApiVersionsRequest(), 0)
         busy = [_Busy(WireClient("127.0.0.1", port)) for _ in range(BUSY)]
-        for one in busy:
-            selector.register(one.client.socket, selectors.EVENT_READ, one)
-            one.ask()
+        for connection in busy:
+            selector.register(connection.client.socket, selectors.EVENT_READ, connection)
+            connection.ask()
         memory = []
         for _ in range(SAMPLES):
             ends = time.monotonic() + LONG_SECONDS / SAMPLES
@@ -67,9 +67,9 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
             memory.append(server.memory_mb())
         for client in idle:
             client.call(API_VERSIONS, ApiVersionsRequest(), 0)
-        for client in [*idle, *(one.client for one in busy)]:
+        for client in [*idle, *(connection.client for connection in busy)]:
             client.socket.close()
-    answers = [one.answers for one in busy]
+    answers = [connection.answers for connection in busy]
     print(f"{sum(answers)} answers, {min(answers)} to {max(answers)} for each client; MB: {memory}")
     assert min(answers) > 0.5 * max(answers)
     third = SAMPLES // 3

@@ -39,7 +39,7 @@ def random_step(store: kafkalite.Store, draw: random.Random) -> None:
         case "commit" if topics:
             end = store.topic(topics[0]).end_offsets()[0]
             admin.alter_offsets(engine_of(store), group, {kafkalite.TopicPartition(topics[0], 0): end})
-        case "forget" if group in {one.group_id for one in store.admin.groups()}:
+        case "forget" if group in {group.group_id for group in store.admin.groups()}:
             admin.delete_group(engine_of(store), group)
         case "clean":
             cleaner_of(engine_of(store)).clean()
