@@ -31,7 +31,8 @@ WORKLOADS = [("commit", 1), ("interval", 1), ("commit", 100)]
 
 
 def rate(append: Callable[[], object], seconds: float) -> float:
-    start, count = time.perf_counter(), 0
+    start = time.perf_counter()
+    count = 0
     while time.perf_counter() - start < seconds:
         append()
         count += 1

@@ -61,7 +61,7 @@ class Outcome:
 def alternating(rounds: int, *turns: Callable[[], float]) -> list[float]:
     """Return the median of each function's seconds, in microseconds."""
     samples = [[turn() for turn in turns] for _ in range(rounds)]
-    return [statistics.median(each) * 1e6 for each in zip(*samples, strict=True)]
+    return [statistics.median(timings) * 1e6 for timings in zip(*samples, strict=True)]
 
 
 def median_call(call: Callable[[], object]) -> Callable[[], float]:
@@ -107,11 +107,11 @@ def writers(folder: Path, count: int, peers: Sequence[type[Peer]], processes: in
     """Return the elapsed time for each record, while several processes append."""
     measure, effort = in_turns(partial(append_from_processes, processes=processes)), Effort(seconds=count / EVENTS)
     rounds = [measure(peers, folder, effort) for _ in range(1 + 4 * count // EVENTS)]
-    return [1e6 / statistics.median(one[peer][0] for one in rounds) for peer in peers]
+    return [1e6 / statistics.median(measurements[peer][0] for measurements in rounds) for peer in peers]
 
 
 def reads(folder: Path, count: int, data: Path | None) -> Rows:
-    source = (one._replace(line=events.as_json(one.line)) for one in read_flights(data, limit=count).rows)
+    source = (flight._replace(line=events.as_json(flight.line)) for flight in read_flights(data, limit=count).rows)
     flights = list(itertools.islice(itertools.cycle(source), count))
     (folder := folder / "reads").mkdir()
     with (
@@ -136,8 +136,8 @@ def reads(folder: Path, count: int, data: Path | None) -> Rows:
         }
 
         def each(read: Callable[[], Any]) -> float:
-            began, found = time.perf_counter(), events.length(read())
-            return (time.perf_counter() - began) / found
+            began, records_read = time.perf_counter(), events.length(read())
+            return (time.perf_counter() - began) / records_read
 
         for state in "as appended", "merged":
             for name, (ours, theirs) in pairs.items():
@@ -158,7 +158,11 @@ def spread(folder: Path, count: int) -> list[float]:
             return seconds_of(lambda: [topic.append(VALUE, key=b"%d" % key) for key in range(count // 10)]) * 10 / count
 
         return alternating(
-            7, *(partial(turn, one.topic("t", partitions=size)) for one, size in zip(stores, (1, 2000), strict=True))
+            7,
+            *(
+                partial(turn, sized_store.topic("t", partitions=size))
+                for sized_store, size in zip(stores, (1, 2000), strict=True)
+            ),
         )
 
 
@@ -191,16 +195,16 @@ def in_child(arguments: Sequence[str], **environment: str) -> Any:
 
 
 def compare(arguments: Sequence[str]) -> Outcome:
-    found, python = in_child(arguments), in_child(arguments, KAFKALITE_PURE_PYTHON="1")
-    (flush,), disk, (one, many), counts = map(found.pop, ("flush", "disk", "spread", "counts"))
+    accelerated, python = in_child(arguments), in_child(arguments, KAFKALITE_PURE_PYTHON="1")
+    (flush,), disk, (single, many), counts = map(accelerated.pop, ("flush", "disk", "spread", "counts"))
     lines = [["µs per record", "kafkalite", "SQLite", "SQLite / kafkalite", "without C", "SQLite / without C"]]
-    for name, (own, theirs) in found.items():
+    for name, (own, theirs) in accelerated.items():
         measurements = own, theirs, theirs / own, python[name][0], python[name][1] / python[name][0]
         lines.append([name, *map(report.number, measurements)])
     return Outcome(
         lines,
         f"A bare write and flush took {flush:,.0f} µs. After `vacuum`, the store took {disk[0] / disk[1]:.2f} of "
-        f"SQLite's disk space. Appends to 2,000 partitions ran at {one / many:.2f} of the rate into one. C accepted "
+        f"SQLite's disk space. Appends to 2,000 partitions ran at {single / many:.2f} of the rate into one. C accepted "
         f"{counts[0]:,} calls, and declined {counts[1]:,}.",
     )
 
@@ -208,9 +212,9 @@ def compare(arguments: Sequence[str]) -> Outcome:
 def compare_slow_flush(arguments: Sequence[str], folder: Path) -> Outcome:
     library = str(folder.resolve() / "slow_flush.so")
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=SLOW_FLUSH.encode(), check=True)
-    found = in_child(arguments, LD_PRELOAD=library)
-    note = f"A bare write and flush took {found.pop('flush')[0]:,.0f} µs."
-    lines = [[name, *(f"{1e6 / one:,.0f} records/s" for one in row)] for name, row in found.items()]
+    slow_results = in_child(arguments, LD_PRELOAD=library)
+    note = f"A bare write and flush took {slow_results.pop('flush')[0]:,.0f} µs."
+    lines = [[name, *(f"{1e6 / cost_us:,.0f} records/s" for cost_us in row)] for name, row in slow_results.items()]
     return Outcome([["writers", *(peer.name for peer in slow_peers())], *lines], note)
 
 

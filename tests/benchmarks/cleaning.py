@@ -133,7 +133,9 @@ def compact_million(directory: Path, records: int) -> tuple[float, int, float]:
         with store.producer() as producer:
             numbers = range(records)
             producer.send_many(
-                topic, [b"%0100d" % one for one in numbers], keys=[b"%d" % (one % KEYS) for one in numbers]
+                topic,
+                [b"%0100d" % sequence for sequence in numbers],
+                keys=[b"%d" % (sequence % KEYS) for sequence in numbers],
             )
         started = time.perf_counter()
         cleaner_of(engine_of(store)).clean()

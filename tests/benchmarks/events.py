@@ -71,7 +71,10 @@ class Outcome:
         self.rows: list[list[str]] = []
 
     def add(self, name: str, unit: str, own: float, theirs: float | None = None) -> None:
-        cells = [f"{report.number(one)} {unit}".strip() if one else report.NOTHING for one in (own, theirs)]
+        cells = [
+            f"{report.number(measurement)} {unit}".strip() if measurement else report.NOTHING
+            for measurement in (own, theirs)
+        ]
         self.rows.append([name, *cells, report.number(own / theirs) if own and theirs else report.NOTHING])
 
     def table(self) -> list[list[str]]:
@@ -201,7 +204,8 @@ def measure_unknown_keys(outcome: Outcome, topic: Topic, table: sqlite3.Connecti
 
 def measure_replay(outcome: Outcome, name: str, topic: Topic, table: sqlite3.Connection) -> None:
     """Both scans advance in turns, so that a change of the machine's speed affects them alike."""
-    seconds, count = [0.0, 0.0], 0
+    seconds = [0.0, 0.0]
+    count = 0
     for _ in range(ROUNDS):
         scans: list[Iterator[object]] = [topic.read(), table.execute(SCAN)]
         taken = TURN
@@ -212,7 +216,7 @@ def measure_replay(outcome: Outcome, name: str, topic: Topic, table: sqlite3.Con
             count += taken
         if sum(seconds) > ROUNDS_SECONDS:
             break
-    outcome.add(f"replay, {name}", "µs", *(one * 1e6 / count for one in seconds))
+    outcome.add(f"replay, {name}", "µs", *(elapsed * 1e6 / count for elapsed in seconds))
 
 
 def merge(store: kafkalite.Store) -> None:
@@ -242,8 +246,8 @@ def measure_latency(outcome: Outcome, store: kafkalite.Store, flights: Sequence[
         merging.result()
     for name, samples in ("a durable append", (idle, theirs)), ("a durable append during merging", (busy,)):
         cuts = [statistics.quantiles(taken, n=100, method="inclusive") for taken in samples]
-        outcome.add(f"{name}: median elapsed time", "µs", *(one[49] for one in cuts))
-        outcome.add("… p99", "µs", *(one[98] for one in cuts))
+        outcome.add(f"{name}: median elapsed time", "µs", *(percentiles[49] for percentiles in cuts))
+        outcome.add("… p99", "µs", *(percentiles[98] for percentiles in cuts))
 
 
 def disk_bytes(directory: Path) -> int:
@@ -331,7 +335,7 @@ def measure_package(outcome: Outcome, directory: Path, flights: Sequence[Flight]
             application.save(aircraft)
 
     def load(application: Application[Any], fleet: list[Aircraft]) -> int:
-        assert all(application.repository.get(one.id).flights == one.flights for one in fleet)
+        assert all(application.repository.get(aircraft.id).flights == aircraft.flights for aircraft in fleet)
         return count
 
     def replay(application: Application[Any], _fleet: list[Aircraft]) -> int:
@@ -349,12 +353,12 @@ def measure_package(outcome: Outcome, directory: Path, flights: Sequence[Flight]
             )
             for module in ("kafkalite.contrib.eventsourcing", "eventsourcing.sqlite")
         ]
-        programs = [(partial(save, *one), Counter[str]()) for one in both]
+        programs = [(partial(save, *contender), Counter[str]()) for contender in both]
         fill(flights, *programs)
         outcome.add("`eventsourcing`: save an event", "µs", *(costs["cpu"] / len(flights) for _, costs in programs))
         name = f"`eventsourcing`: load an aggregate of {EVENTS_PER_AGGREGATE + 1} events"
-        outcome.add(name, "µs", *least_cpu(*(partial(load, *one) for one in both)))
-        outcome.add("`eventsourcing`: replay", "µs", *least_cpu(*(partial(replay, *one) for one in both)))
+        outcome.add(name, "µs", *least_cpu(*(partial(load, *contender) for contender in both)))
+        outcome.add("`eventsourcing`: replay", "µs", *least_cpu(*(partial(replay, *contender) for contender in both)))
 
 
 def as_json(line: bytes) -> bytes:
@@ -376,13 +380,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"--events {options.events} is too few: pass at least 1000")
     source = read_flights(options.flights, limit=options.events).rows
     if not options.csv:
-        source = [one._replace(line=as_json(one.line)) for one in source]
+        source = [flight._replace(line=as_json(flight.line)) for flight in source]
     flights = list(islice(cycle(source), options.events))
     saved = flights[: len(flights) // 100]
     aircraft = len({flight.key for flight in source} - {None})
     outcome = Outcome(
         f"{len(flights):,} events from {len(source):,} flights of {aircraft:,} aircraft, "
-        f"{statistics.mean(len(one.line) for one in source):.0f} bytes each; "
+        f"{statistics.mean(len(flight.line) for flight in source):.0f} bytes each; "
         f"{len(saved):,} saves with `eventsourcing`."
     )
     with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:

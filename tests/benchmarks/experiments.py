@@ -1,7 +1,7 @@
-"""What is measured: each experiment gives measurements of every peer for its rows, once a round.
+"""The experiments. In every round, each one measures all peers for its rows of the table.
 
-A single measurement says little on a shared machine, so the peers take turns in a random order, in several rounds.
-A disk that others use changes its speed within milliseconds: peers that wait for it take turns at every step.
+A single measurement is unreliable on a shared machine, so the peers take turns in a random order, in several rounds.
+The speed of a shared disk changes within milliseconds, so peers that wait for the disk take turns at every step.
 """
 
 import contextlib
@@ -147,7 +147,9 @@ def append_durably(peers: Sequence[type[Peer]], directory: Path | None, effort: 
         return lambda: log.append(VALUE)
 
     taken = step_by_step(peers, directory, effort, prepare)
-    return {peer: (statistics.median(each) * 1e6, percentile(each, 0.99) * 1e6) for peer, each in taken.items()}
+    return {
+        peer: (statistics.median(timings) * 1e6, percentile(timings, 0.99) * 1e6) for peer, timings in taken.items()
+    }
 
 
 def append_without_flush(peer: type[Peer], directory: Path, effort: Effort) -> Sequence[float]:
@@ -176,7 +178,9 @@ def read(peer: type[Peer], directory: Path, effort: Effort) -> Sequence[float]:
             expect(count, sum(map(len, log.batches())))
 
         by_batch()  # the first pass maps the file
-        return tuple(count / statistics.median(latencies(one, effort.seconds)) / 1e6 for one in (by_record, by_batch))
+        return tuple(
+            count / statistics.median(latencies(read_once, effort.seconds)) / 1e6 for read_once in (by_record, by_batch)
+        )
 
 
 def append_from_processes(
@@ -214,7 +218,7 @@ def finish_each_job(peers: Sequence[type[Peer]], directory: Path | None, effort:
         return lambda: next(jobs)
 
     taken = step_by_step(peers, directory, effort, prepare)
-    return {peer: (statistics.median(each) * 1e6,) for peer, each in taken.items()}
+    return {peer: (statistics.median(timings) * 1e6,) for peer, timings in taken.items()}
 
 
 def finish_all_jobs(peer: type[Peer], directory: Path, effort: Effort) -> Sequence[float]:

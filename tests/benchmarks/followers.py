@@ -23,7 +23,8 @@ from typing import Any
 import kafkalite
 from kafkalite.errors import ClosedError
 
-ROUNDS, EVENTS = 5, 15
+ROUNDS = 5
+EVENTS = 15
 IDLE_SECONDS = 1.0
 Append = Callable[[], object]
 
@@ -45,7 +46,7 @@ def threads(target: str, name: str, count: int, report: Callable[[object], None]
 
     with kafkalite.connect(target) as store:
         readers = [store.topic(name).read(key=b"%d" % n, until=None) for n in range(count)]
-        started = [threading.Thread(target=follow, args=(one,)) for one in readers]
+        started = [threading.Thread(target=follow, args=(reader,)) for reader in readers]
         for thread in started:
             thread.start()
         yield partial(store.topic(name).append, b"event", key=b"0")
@@ -114,11 +115,11 @@ def main() -> None:
         print(f"{'ms of CPU':42}{'1':>8}{'1,000':>8}{'ratio':>8}{'idle':>8}")
         for api, sample in ((threads, variants[::3]), (tasks, variants[1:3])):
             for label, target, is_indexed, is_other in variants if "--all" in sys.argv else sample:
-                found = []
+                costs = []
                 for silent in (1, 1000):
                     name = store.topic(f"t{len(store.topics())}", partitions=4, key_index=is_indexed).name
-                    found += measure(api, target, name, silent, partial(pipe.send, name) if is_other else None)
-                few, many, idle = found
+                    costs += measure(api, target, name, silent, partial(pipe.send, name) if is_other else None)
+                few, many, idle = costs
                 print(f"{api.__name__:8}{label:34}{few:8.2f}{many:8.2f}{many / few:8.2f}{idle:8.1f}", flush=True)
         pipe.send(None)
         process.join()

@@ -123,7 +123,7 @@ def _partitions(store: Store, _before: int, size: int, cost: Cost) -> Costs:
 def _waiting(store: Store, _before: int, size: int, cost: Cost) -> Costs:
     topics = [store.topic(unique("quiet")) for _ in range(size)]
     busy = store.topic("other")
-    threads = [threading.Thread(target=next, args=(one.read(until=None),), daemon=True) for one in topics]
+    threads = [threading.Thread(target=next, args=(followed.read(until=None),), daemon=True) for followed in topics]
     for thread in threads:
         thread.start()
     yield "append, beside waiting threads", cost(lambda: partial(busy.append, b"value"))
@@ -231,7 +231,11 @@ def measure(sections: Sequence[Section], directory: str | None, *, is_quick: boo
 
 # The plot
 
-WIDTH, LEFT, RIGHT, TOP, LINE = 820, 270, 750, 64, 18
+WIDTH = 820
+LEFT = 270
+RIGHT = 750
+TOP = 64
+LINE = 18
 MARKERS: Final = (
     'r="7" fill="none" stroke="#8a97a6" stroke-width="1.5"',
     'r="4.5" fill="none" stroke="#2f7ed8" stroke-width="1.5"',
@@ -268,7 +272,9 @@ def plot(outcome: Outcome) -> str:
         for key in keys:
             y, row = y + LINE, outcome.rows[key]
             parts += [text(20, y, key[1]), f'<path d="M{LEFT} {y}H{RIGHT}" stroke="#eef0f3"/>']
-            parts += [f'<circle cx="{x_of(cost)}" cy="{y}" {one}/>' for cost, one in zip(row, MARKERS, strict=True)]
+            parts += [
+                f'<circle cx="{x_of(cost)}" cy="{y}" {marker}/>' for cost, marker in zip(row, MARKERS, strict=True)
+            ]
             parts.append(text(WIDTH - 10, y, f"{row[-1] / row[0]:.1f}", 'text-anchor="end"'))
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" height="{height}"'
     style = 'font-family="sans-serif" font-size="12" fill="#1f2933">'
@@ -278,13 +284,15 @@ def plot(outcome: Outcome) -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure, print the table, and write the plot."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", action="append", choices=[one.things for one in SECTIONS], help="run these sections")
+    parser.add_argument(
+        "--only", action="append", choices=[section.things for section in SECTIONS], help="run these sections"
+    )
     parser.add_argument("--quick", action="store_true", help="tiny sizes, to test the benchmark itself")
     parser.add_argument("--directory", help="where to create the stores")
     parser.add_argument("--plot", type=Path, default=Path("build", IMAGE.name), help="default: %(default)s")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="update the table and the plot of this page")
     options = parser.parse_args(arguments)
-    sections = [one for one in SECTIONS if not options.only or one.things in options.only]
+    sections = [section for section in SECTIONS if not options.only or section.things in options.only]
     outcome = measure(sections, options.directory, is_quick=options.quick)
     report.show(outcome)
     if options.markdown:

@@ -67,7 +67,7 @@ _NATIVE = [
     Shape("values", 16, value_bytes=1_000_000),
     Shape("header names", 16, headers=1, name_bytes=1_000_000),
 ]
-SHAPES = [*_NATIVE, *(one._replace(is_native=False) for one in _NATIVE)]
+SHAPES = [*_NATIVE, *(variant._replace(is_native=False) for variant in _NATIVE)]
 
 
 @functools.cache
@@ -91,7 +91,9 @@ class Target:
     """A served store, whose topic `t` has a key index."""
 
     def __init__(self, store: kafkalite.Store, pid: int, port: int, stack: contextlib.ExitStack) -> None:
-        self.store, self._pid, self.port = store, pid, port
+        self.store = store
+        self._pid = pid
+        self.port = port
         self.client, self._other = (stack.enter_context(WireClient("127.0.0.1", port, "")) for _ in range(2))
         self.topic: TopicState = engine_of(store).topic("t")
         self.costs: list[Cost] = []
@@ -137,7 +139,9 @@ def _write(target: Target, shape: Shape, api: Api, version: int, build: Callable
     """Send as many batches as fit, then one; and again with smaller batches, until that one is stored."""
     while True:
         fitting = list(
-            itertools.takewhile(lambda one: target.fits(api, one, version), (build(shape, n) for n in range(1, 20)))
+            itertools.takewhile(
+                lambda candidate: target.fits(api, candidate, version), (build(shape, n) for n in range(1, 20))
+            )
         )
         for request in fitting[-1:] + fitting[:1]:
             response = target.request(api, request, version)
@@ -176,8 +180,8 @@ def commit_batches(target: Target, shape: Shape, due_ms: int = 0) -> None:
 
 def fetch_batches(target: Target, shape: Shape, *, waits: bool = False) -> None:
     count = 1 if waits else PARTITIONS
-    wanted = [fetch.FetchPartition(partition=n, fetch_offset=0, partition_max_bytes=50 << 20) for n in range(count)]
-    topics = [fetch.FetchTopic(topic="t", partitions=wanted)]
+    requested = [fetch.FetchPartition(partition=n, fetch_offset=0, partition_max_bytes=50 << 20) for n in range(count)]
+    topics = [fetch.FetchTopic(topic="t", partitions=requested)]
     request = fetch.FetchRequest(max_wait_ms=30_000, min_bytes=1, topics=topics)
     if waits:
         target.client.send(fetch.FETCH, request, 4)
@@ -191,8 +195,8 @@ def fetch_batches(target: Target, shape: Shape, *, waits: bool = False) -> None:
 
 def search_by_time(target: Target, shape: Shape) -> None:
     target.fill(shape, PARTITIONS)
-    wanted = [list_offsets.ListOffsetsPartition(partition_index=n, timestamp=1) for n in range(PARTITIONS)]
-    topics = [list_offsets.ListOffsetsTopic(name="t", partitions=wanted)]
+    requested = [list_offsets.ListOffsetsPartition(partition_index=n, timestamp=1) for n in range(PARTITIONS)]
+    topics = [list_offsets.ListOffsetsTopic(name="t", partitions=requested)]
     target.request(list_offsets.LIST_OFFSETS, list_offsets.ListOffsetsRequest(replica_id=-1, topics=topics), 1)
 
 
@@ -205,13 +209,13 @@ def look_up(target: Target, shape: Shape) -> None:
 
 def fetch_shared(target: Target, shape: Shape) -> None:
     target.fill(shape, PARTITIONS)
-    wanted = [share_fetch.FetchPartition(partition_index=n) for n in range(PARTITIONS)]
+    requested = [share_fetch.FetchPartition(partition_index=n) for n in range(PARTITIONS)]
     request = share_fetch.ShareFetchRequest(
         group_id="g", member_id="m", share_session_epoch=0, max_wait_ms=0, min_bytes=1, max_records=4096,
-        batch_size=4096, topics=[share_fetch.FetchTopic(topic_id=target.topic.topic_id, partitions=wanted)],
+        batch_size=4096, topics=[share_fetch.FetchTopic(topic_id=target.topic.topic_id, partitions=requested)],
     )  # fmt: skip
     response = target.request(share_fetch.SHARE_FETCH, request, 1)
-    assert any(one.acquired_records for one in response.responses[0].partitions)
+    assert any(partition.acquired_records for partition in response.responses[0].partitions)
 
 
 def exchange(target: Target, shape: Shape, *, rejects: bool = False) -> None:
@@ -230,8 +234,8 @@ def exchange(target: Target, shape: Shape, *, rejects: bool = False) -> None:
             topic="t", partition=0, first=header.base_offset, last=header.last_offset, type=3, message=b"x"
         )
         for _ in range(BATCHES)
-        for one in target.client.call(share.SHARE, request(max_records=4096)).acquired
-        for header in [envelope.parse(one.records)]
+        for acquired_range in target.client.call(share.SHARE, request(max_records=4096)).acquired
+        for header in [envelope.parse(acquired_range.records)]
     ]
     assert target.request(share.SHARE, request(acknowledgements=ranges), 1).archived_count
 
@@ -290,7 +294,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--markdown", type=Path, help="update the table on this page")
     options = parser.parse_args(arguments)
     lines = ["| Request | CPU time | Memory | Longest append of another client |", "|---|--:|--:|--:|"]
-    for name in (one for one in REQUESTS if one.startswith(tuple(options.requests))):
+    for name in (request_name for request_name in REQUESTS if request_name.startswith(tuple(options.requests))):
         costs = []
         for shape in _NATIVE if name in WRITES else SHAPES:
             with served() as target:

@@ -78,7 +78,7 @@ def workers(queue: type[Queue], directory: Path, *, durable: bool) -> Iterator[C
     def wait_for(count: int) -> None:
         deadline = time.monotonic() + PATIENCE_S
         while (started := starts.read_bytes().count(b"\n")) < count:
-            if any(one.poll() is not None for one in processes) or time.monotonic() > deadline:
+            if any(process.poll() is not None for process in processes) or time.monotonic() > deadline:
                 raise RuntimeError(f"{queue.name} started {started} of {count} jobs. Its log:\n{log.read_text()}")
             time.sleep(0.05)
 
@@ -152,14 +152,17 @@ class Outcome:
 
     @property
     def queues(self) -> list[type[Queue]]:
-        return [one for one in self.wanted if not one.missing()]
+        return [queue for queue in self.wanted if not queue.missing()]
 
     def table(self) -> list[list[str]]:
         lines = [["", *(queue.name for queue in self.queues)]]
         for level in LEVELS:
             for index, row in enumerate(ROWS):
-                medians = (statistics.median(one[level, queue][index] for one in self.rounds) for queue in self.queues)
-                lines.append([f"{level}: {row.name}", *(f"{report.number(one)} {row.unit}" for one in medians)])
+                medians = (
+                    statistics.median(measurements[level, queue][index] for measurements in self.rounds)
+                    for queue in self.queues
+                )
+                lines.append([f"{level}: {row.name}", *(f"{report.number(median)} {row.unit}" for median in medians)])
         return lines
 
     def notes(self) -> Iterator[str]:
@@ -193,8 +196,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="where stores are created: the disk to measure; default: %(default)s",
     )
     options = parser.parse_args(arguments)
-    wanted = DJANGO_QUEUES if options.django else TASK_QUEUES if options.tasks else QUEUES
-    outcome = Outcome(options.backlog, options.samples, wanted)
+    selected = DJANGO_QUEUES if options.django else TASK_QUEUES if options.tasks else QUEUES
+    outcome = Outcome(options.backlog, options.samples, selected)
     for _ in range(options.rounds):
         measured = {}
         for level, durable in LEVELS.items():

@@ -124,7 +124,9 @@ class Outcome:
     def table(self) -> list[list[str]]:
         lines = [["µs", "kafkalite, CPU", "kafkalite, wall", "peer, CPU", "peer, wall"]]
         for name, rounds in self.rows.items():
-            lines.append([name, *(report.number(statistics.median(one) / 1000) for one in zip(*rounds, strict=True))])
+            lines.append(
+                [name, *(report.number(statistics.median(timings) / 1000) for timings in zip(*rounds, strict=True))]
+            )
         return lines
 
     def notes(self) -> Iterator[str]:

@@ -1,8 +1,8 @@
 """kafkalite and its peers behind one interface, so that the same loop measures them all.
 
-`running` is around everything that one turn does in its directory: only Redis has something to run there. Inside it,
-each process opens the log for itself with `opened`. `durable` means that an append returns when the record is on disk.
-A peer lacks the methods for what it is not made for; `experiments` says who takes part in what.
+The context manager `running` surrounds one turn in its directory. Only Redis uses it, to run its server. Inside it,
+each process opens the log with `opened`. `durable` means that an append returns once the record is on disk.
+A peer lacks the methods that it does not support. `experiments` lists which peers take part in each experiment.
 """
 
 import contextlib
@@ -286,8 +286,8 @@ class Redis(Peer):
     def _claims(self, count: int) -> Iterator[list[bytes]]:
         """The ids of up to `count` jobs at a time, acknowledged when the next ones are asked for."""
         self.client.xgroup_create("records", "workers", id="0")
-        while found := self.client.xreadgroup("workers", "one", {"records": ">"}, count=count):
-            ids = [entry[0] for entry in found[0][1]]
+        while response := self.client.xreadgroup("workers", "one", {"records": ">"}, count=count):
+            ids = [entry[0] for entry in response[0][1]]
             self.client.xack("records", "workers", *ids)
             yield ids
 

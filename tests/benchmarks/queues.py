@@ -197,9 +197,9 @@ class DjangoQueue(Queue):
         from django.conf import settings
         from django.core.management import call_command
 
-        settings.configure(**(given := self.all_settings(directory, durable=durable)))
+        settings.configure(**(django_settings := self.all_settings(directory, durable=durable)))
         django.setup()
-        if "DATABASES" in given:
+        if "DATABASES" in django_settings:
             call_command("migrate", verbosity=0)
         self.enqueue = import_module("tests.benchmarks.django_job").job.enqueue
 

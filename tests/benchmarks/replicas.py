@@ -103,19 +103,20 @@ OWN: Final = SYSTEMS[0]
 
 def processes_of(directory: Path) -> list[Path]:
     """The entries in `/proc` of processes whose command line names something in the directory."""
-    found = []
+    processes = []
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has ended
             if os.fsencode(f"{directory}/") in (process / "cmdline").read_bytes():
-                found.append(process)
-    return found
+                processes.append(process)
+    return processes
 
 
 class Servers:
     """The running processes of a system. All of them name its directory in their command line, also each etcd."""
 
     def __init__(self, directory: Path, commands: Commands) -> None:
-        self._directory, self._commands = directory, commands
+        self._directory = directory
+        self._commands = commands
         self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in commands)
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         for port in commands:
@@ -188,7 +189,7 @@ def append(producer: Producer) -> None:
 
 def leader_in_sync(producer: Producer, replicas: int) -> int:
     """The port of the partition's leader, once all replicas are in sync."""
-    found: list[int] = []
+    leader_ports: list[int] = []
 
     def look() -> bool:
         cluster = producer.list_topics(TOPIC, 5)
@@ -198,11 +199,11 @@ def leader_in_sync(producer: Producer, replicas: int) -> int:
             and len(partition.isrs) == replicas == len(cluster.brokers)
             and partition.leader in cluster.brokers
         ):
-            found.append(cluster.brokers[partition.leader].port)
-        return bool(found)
+            leader_ports.append(cluster.brokers[partition.leader].port)
+        return bool(leader_ports)
 
     until_done(look)
-    return found[0]
+    return leader_ports[0]
 
 
 def measure(system: System, directory: Path, records: int, kills: int) -> dict[Row, float]:
@@ -252,16 +253,18 @@ class Outcome:
 
     def table(self) -> list[list[str]]:
         return [
-            ["", *(one.name for one in SYSTEMS)],
-            *([row.name, *(self._cell(row, one) for one in SYSTEMS)] for row in ROWS),
+            ["", *(system.name for system in SYSTEMS)],
+            *([row.name, *(self._cell(row, system) for system in SYSTEMS)] for row in ROWS),
         ]
 
     def _cell(self, row: Row, system: System) -> str:
-        samples = [one[system][row] for one in self.rounds if row in one[system]]
+        samples = [measurements[system][row] for measurements in self.rounds if row in measurements[system]]
         return f"{report.number(statistics.median(samples))} {row.unit}" if samples else report.NOTHING
 
     def notes(self) -> Iterator[str]:
-        yield "An acknowledged record is\n\n" + "\n".join(f"- {one.name}: {one.acknowledged}" for one in SYSTEMS)
+        yield "An acknowledged record is\n\n" + "\n".join(
+            f"- {system.name}: {system.acknowledged}" for system in SYSTEMS
+        )
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors for servers and client, load "
             f"{self.load:.1f} at the start; kafkalite {kafkalite.__version__}, Apache Kafka {KAFKA}. Medians; rounds: "

@@ -1,4 +1,4 @@
-"""The outcome as one table, for a terminal and for a page, and as JSON.
+"""Formats the results as a table, for a terminal or in Markdown, and as JSON.
 
 Each column has a system's median. The columns of the peers add its ratio to kafkalite's.
 """
@@ -65,7 +65,7 @@ class Outcome:
         peers = [peer for peer in self.peers if peer not in self.missing]
         lines = [["", *(peer.name for peer in peers)]]
         for row, samples in self.rows.items():
-            medians = {peer: statistics.median(each) for peer, each in samples.items()}
+            medians = {peer: statistics.median(measurements) for peer, measurements in samples.items()}
             cells = (
                 f"{number(medians[peer])} ({ratio(medians[peer] / medians[Kafkalite])}x)"
                 if peer in medians

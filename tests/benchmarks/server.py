@@ -75,11 +75,11 @@ def consume(bootstrap: str, topic: str, count: int) -> float:
     }
     consumer = Consumer(settings)
     consumer.assign([TopicPartition(topic, 0, 0)])
-    first = found = len(consumer.consume(1, PATIENCE_S))
+    first = received = len(consumer.consume(1, PATIENCE_S))
     begin = time.perf_counter()
-    while found < count:
-        found += len(consumer.consume(min(10_000, count - found), 0.5))
-    rate = (found - first) / (time.perf_counter() - begin)
+    while received < count:
+        received += len(consumer.consume(min(10_000, count - received), 0.5))
+    rate = (received - first) / (time.perf_counter() - begin)
     consumer.close()
     return rate
 
@@ -148,7 +148,7 @@ class Outcome:
 
     def table(self) -> list[list[str]]:
         lines = [
-            [name, *map(report.number, (own, *kafka)), *(report.number(own / one) for one in kafka)]
+            [name, *map(report.number, (own, *kafka)), *(report.number(own / kafka_value) for kafka_value in kafka)]
             for name, (own, *kafka) in self.rows.items()
         ]
         return [["", "kafkalite", "Apache Kafka", "kafkalite / Kafka"][: len(lines[0])], *lines]
@@ -253,7 +253,7 @@ def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float
                 for _ in range(options.rounds)
             ]
     return {
-        f"{level}: {name}": [statistics.median(one[side][name] for one in rounds) for side in (0, 1)]
+        f"{level}: {name}": [statistics.median(measurements[side][name] for measurements in rounds) for side in (0, 1)]
         for name in rounds[0][0]
     }
 

@@ -59,7 +59,7 @@ def fill(folder: Path, flights: Iterable[Flight]) -> None:
         database.from_arrow(table).write_parquet(str(folder / "flights.parquet"))
     with sqlite3.connect(folder / "flights.sqlite") as lite:
         lite.execute(f"CREATE TABLE flights ({', '.join(COLUMN)}, _timestamp INTEGER)")
-        rows = ((*one.values(), time_ms) for one, time_ms in zip(objects, times, strict=True))
+        rows = ((*flight.values(), time_ms) for flight, time_ms in zip(objects, times, strict=True))
         lite.executemany(f"INSERT INTO flights VALUES ({', '.join('?' * (len(COLUMN) + 1))})", rows)
         lite.execute("CREATE INDEX by_time ON flights (_timestamp)")
     lite.close()
@@ -95,13 +95,13 @@ def measure(folder: Path) -> dict[str, dict[str, tuple[float, float]]]:
             "SQLite": lambda: in_sqlite(in_ms),
         },
     }
-    found = {name: timed(runs) for name, runs in queries.items()}
+    timings = {name: timed(runs) for name, runs in queries.items()}
     for runs in queries.values():
         results = [run() for run in runs.values()]
         assert [list(map(tuple, result)) for result in results] == [results[-1]] * len(results)
     store.close()
     lite.close()
-    return found
+    return timings
 
 
 def timed(runs: dict[str, Callable[[], list[Any]]]) -> dict[str, tuple[float, float]]:
@@ -139,16 +139,16 @@ def main(arguments: list[str]) -> None:
         choices=["live", "backlog", "remote"],
         help="write the years while the query runs, or before it starts, or before it starts over kafka://",
     )
-    given = parser.parse_args(arguments)
-    if given.windows:
-        print_windows(as_records(read_flights(given.flights).rows), given.windows)
+    options = parser.parse_args(arguments)
+    if options.windows:
+        print_windows(as_records(read_flights(options.flights).rows), options.windows)
         return
     with tempfile.TemporaryDirectory() as folder:
-        fill(Path(folder), read_flights(given.flights).rows)
-        found = measure(Path(folder))
+        fill(Path(folder), read_flights(options.flights).rows)
+        results = measure(Path(folder))
     rows = [
         (name, program, f"{wall * 1000:.0f}", f"{cpu * 1000:.0f}")
-        for name, programs in found.items()
+        for name, programs in results.items()
         for program, (wall, cpu) in programs.items()
     ]
     output.print_table(["QUERY", "PROGRAM", "MS", "CPU MS"], rows, right=["MS", "CPU MS"])

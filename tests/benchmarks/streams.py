@@ -90,7 +90,7 @@ def measure(pages: list[Any], seconds: int, *, on_redis: bool, is_flushed: bool)
         time.sleep(seconds + 1)
         assert {chat_site.ending(page) for page in pages} == {"done"}
         cpu_ms = (cpu_ns_in(directory) - before) / 1e6
-    latencies = [one for page in pages for one in page.evaluate("latencies")]
+    latencies = [latency for page in pages for latency in page.evaluate("latencies")]
     assert len(latencies) == 10 * seconds * len(pages)
     return statistics.median(latencies), statistics.quantiles(latencies, n=100)[-1], cpu_ms / len(latencies)
 

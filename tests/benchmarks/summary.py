@@ -60,7 +60,11 @@ def table(page: str) -> str:
     return "\n".join([MARK, "", *lines, "", report.END])
 
 
-PANEL_WIDTH, PANEL_HEIGHT, LABELS, BARS, LINE = 410, 112, 118, 190, 22
+PANEL_WIDTH = 410
+PANEL_HEIGHT = 112
+LABELS = 118
+BARS = 190
+LINE = 22
 
 
 def draw(panel: Panel, found: dict[str, str]) -> Iterator[str]:

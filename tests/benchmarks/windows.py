@@ -68,7 +68,7 @@ def replay(path: Path, records: Records, years: int, *, backlog: bool, remote: b
         store.sql(QUERY)
         location = f"kafka://{stack.enter_context(kafkalite.serve(store, port=0)).bootstrap}" if remote else str(path)
         runner = stack.enter_context(Child([sys.executable, "-m", "kafkalite", "sql", location, "--run"]))
-        progress, found = _progress(store, runner), []
+        progress, measured_years = _progress(store, runner), []
         for year in range(years):
             if year >= written:
                 append(year)
@@ -76,9 +76,9 @@ def replay(path: Path, records: Records, years: int, *, backlog: bool, remote: b
             while read < (year + 1) * len(values):
                 read, entries = next(progress)
                 peak = max(peak, entries)
-            found.append(Year(read, *_usage(runner.pid), peak))
+            measured_years.append(Year(read, *_usage(runner.pid), peak))
         _check(store, records, years)
-    return found
+    return measured_years
 
 
 def _progress(store: kafkalite.Store, runner: Child) -> Iterator[tuple[int, int]]:
@@ -90,7 +90,8 @@ def _progress(store: kafkalite.Store, runner: Child) -> Iterator[tuple[int, int]
         time.sleep(POLL_SECONDS)
         assert runner.is_running(), runner.complaints
         assert time.monotonic() - changed_at < STALL_SECONDS, "the query makes no progress"
-        read, peak = sum(one.committed or 0 for one in committed_offsets(store, definition)), 0
+        read = sum(partition.committed or 0 for partition in committed_offsets(store, definition))
+        peak = 0
         for record in store.topic(definition.state_topic).read(start={0: position}) if read else ():
             position, changed_at = record.offset + 1, time.monotonic()
             if record.key == CHECKPOINT:  # the last record of a commit
@@ -119,7 +120,7 @@ def _check(store: kafkalite.Store, records: Records, years: int) -> None:
             FROM flights, range({years}) years(year) GROUP BY start, origin ORDER BY start, origin
         """).fetchall()
     closed = [row for row in expected if row[0] < expected[-1][0]]
-    found = store.sql("SELECT epoch_ms(window_start), origin, n, miles, mean, worst FROM hourly ORDER BY 1, 2")
-    assert list(map(tuple, found)) == closed
+    rows = store.sql("SELECT epoch_ms(window_start), origin, n, miles, mean, worst FROM hourly ORDER BY 1, 2")
+    assert list(map(tuple, rows)) == closed
     (query,) = store.sql("SHOW QUERIES")
     assert (query["read"], query["written"], query["late"]) == (years * len(records.values), len(closed), 0)
