@@ -26,9 +26,9 @@ class Block:
 
 
 def blocks(page: str) -> Iterator[Block]:
-    for found in FENCE.finditer(page):
-        before = page[: found.start()].rstrip()
-        margin, language, title, text = found[1], found[2], found[3] or "", found[4]
+    for fence in FENCE.finditer(page):
+        before = page[: fence.start()].rstrip()
+        margin, language, title, text = fence[1], fence[2], fence[3] or "", fence[4]
         text = "".join(line.removeprefix(margin) for line in text.splitlines(keepends=True))
-        line = page[: found.start()].count("\n") + 2
+        line = page[: fence.start()].count("\n") + 2
         yield Block(language, title, text, line, before.endswith(NO_RUN), before.endswith(OUTPUT))

@@ -462,11 +462,13 @@ class _Checker:
         return f"{module} may not use {shown}: {top} is for {', '.join(users) or 'nobody'}"
 
     def _judge_import(self, module: str, name: str, *, is_loaded: bool) -> str | None:
-        target, rest = name, ""
+        target = name
+        rest = ""
         while "." in target and target not in self.paths:
             target, _, rest = target.rpartition(".")
         if name not in self.paths and "." not in name:  # from kafkalite import Store
-            target, rest = PACKAGE, name
+            target = PACKAGE
+            rest = name
         package, other = package_of(module), package_of(target)
         if package == other:
             if target != module and (is_loaded or package not in MUTUAL_TYPES):  # a C module counts as its package
@@ -486,11 +488,11 @@ class _Checker:
         return None
 
     def _is_excepted(self, module: str, target: str) -> bool:
-        found = {
+        matching = {
             (who, what) for who, what in self.rules.exceptions if _is_within(module, who) and _is_within(target, what)
         }
-        self.needed |= found
-        return bool(found)
+        self.needed |= matching
+        return bool(matching)
 
     def _cycles(self) -> Iterator[str]:
         while True:

@@ -695,7 +695,7 @@ Footnotes:
 {notes}
 kafka-go is also tested with `Client.Fetch`. These frameworks are tested in `tests/soak/clients`:
 
-{table(("framework", "version", "test"), *((name, one.version, one.tested) for name, one in FRAMEWORKS.items()))}
+{table(("framework", "version", "test"), *((name, row.version, row.tested) for name, row in FRAMEWORKS.items()))}
 Four example programs from a book chapter on Apache Kafka, two in Java and two in Python, run unmodified. The
 kafka-python integration tests pass.
 """
@@ -703,7 +703,7 @@ kafka-python integration tests pass.
 
 def commands_page() -> str:
     """Return the page that documents every command."""
-    found = list(_commands(cli, ("kafkalite",)))
+    commands = list(_commands(cli, ("kafkalite",)))
     parts = [
         f"""# Commands
 
@@ -713,9 +713,9 @@ The command line requires the [`cli` extra](../installation.md#extras). `python 
 130 after Ctrl-C and 141 for a broken pipe. Errors are printed as one line on standard error. Color and progress bars
 appear only on a terminal.
 
-{table(("command", ""), *((f"[`{name}`](#{slug(name)})", _short(command)) for name, command in found))}"""
+{table(("command", ""), *((f"[`{name}`](#{slug(name)})", _short(command)) for name, command in commands))}"""
     ]
-    parts += [_command_section(name, command) for name, command in found]
+    parts += [_command_section(name, command) for name, command in commands]
     return "\n".join(parts)
 
 
@@ -736,11 +736,13 @@ def _short(command: click.Command) -> str:
 
 
 def _command_section(name: str, command: click.Command) -> str:
-    arguments = [one for one in command.params if isinstance(one, click.Argument)]
+    arguments = [parameter for parameter in command.params if isinstance(parameter, click.Argument)]
     usage = [name, *(["[OPTIONS]"] if len(command.params) > len(arguments) else [])]
-    usage += [_argument(one) for one in arguments]
+    usage += [_argument(parameter) for parameter in arguments]
     parts = [f"## {name}\n", f"```text\n{' '.join(usage)}\n```\n", _help_text(command.help or "")]
-    options = [one for one in command.params if isinstance(one, click.Option) and not one.hidden]
+    options = [
+        parameter for parameter in command.params if isinstance(parameter, click.Option) and not parameter.hidden
+    ]
     if options:
         parts.append(table(("option", "default", "meaning"), *map(_option, options)))
     examples = [line.strip() for line in (command.epilog or "").splitlines() if line.strip().startswith("$ ")]
@@ -799,7 +801,7 @@ def api_page() -> str:
     """Return the page that documents every public name except the errors."""
     names = [name for name in kafkalite.__all__ if not name.startswith("_") and name not in ("errors", *errors.__all__)]
     names += REPORTS
-    placed = {name for _, wanted in SECTIONS for name in wanted}
+    placed = {name for _, section_names in SECTIONS for name in section_names}
     sections = [*SECTIONS, ("Other types", tuple(sorted(set(names) - placed)))]
     parts = [
         f"""# Python API
@@ -812,8 +814,8 @@ as do [tasks](tasks.md), [`QueryRunner`](query-runner.md),
 [`Registry`](registry.md) and [`Mirror`](mirror.md), which are public too.
 `timeout=` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds."""
     ]
-    for title, wanted in sections:
-        there = [name for name in wanted if name in names]
+    for title, section_names in sections:
+        there = [name for name in section_names if name in names]
         if there:
             parts += [f"## {title}\n", *map(_described, there)]
     parts.append(
@@ -827,8 +829,8 @@ def package_page(title: str, name: str, introduction: str, constructed: Sequence
     """Return the page of a package. The classes that the user constructs, by default all, come first and show how."""
     package = importlib.import_module(name)
     first = constructed or package.__all__
-    names = dict.fromkeys([*first, *(one for one in package.__all__ if one not in errors.__all__)])
-    classes = [_class(one, getattr(package, one), name, shows_constructor=one in first) for one in names]
+    names = dict.fromkeys([*first, *(export for export in package.__all__ if export not in errors.__all__)])
+    classes = [_class(export, getattr(package, export), name, shows_constructor=export in first) for export in names]
     return "\n".join([f"# {title}\n\n{GENERATED}\n{introduction}\n\n## {name}\n", *classes])
 
 
@@ -865,10 +867,10 @@ counterpart for parameters, results and errors. Records and serdes are imported 
             parts.append(_async_entry(_definition(value), value, f"kafkalite.{name}"))
             continue
         parts.append(f"{_docstring(value)}\n")
-        for key, found in _members(value).items():
-            if not isinstance(found[-1], ast.AnnAssign):
+        for key, definitions in _members(value).items():
+            if not isinstance(definitions[-1], ast.AnnAssign):
                 counterpart = f"{name}.{key}" if hasattr(blocking, key) else None
-                entry = _async_entry(_fullest_overload(found), inspect.getattr_static(value, key), counterpart)
+                entry = _async_entry(_fullest_overload(definitions), inspect.getattr_static(value, key), counterpart)
                 parts.append(f"### aio.{name}.{key}\n\n{entry}")
     return "\n".join(parts)
 
@@ -911,7 +913,7 @@ def _members(value: type) -> dict[str, list[Any]]:
                 key = ast.unparse(node.targets[0])
                 if inspect.iscoroutinefunction(vars(base).get(key)):  # made by `kafkalite.aio.forwarding`
                     nodes[key] = [_definition(vars(base)[key])]
-    return {key: found for key, found in nodes.items() if not key.startswith("_")}
+    return {key: definitions for key, definitions in nodes.items() if not key.startswith("_")}
 
 
 def _class(name: str, value: type, module: str = "kafkalite", *, shows_constructor: bool = False) -> str:
@@ -921,12 +923,14 @@ def _class(name: str, value: type, module: str = "kafkalite", *, shows_construct
         constructor.returns = None
         parts.insert(1, f"```py\n{_signature(name, constructor)}\n```\n")
     nodes = _members(value)
-    fields = [(key, found[-1]) for key, found in nodes.items() if isinstance(found[-1], ast.AnnAssign)]
+    fields = [
+        (key, definitions[-1]) for key, definitions in nodes.items() if isinstance(definitions[-1], ast.AnnAssign)
+    ]
     if fields:
         parts.append(table(("field", "type"), *((f"`{key}`", f"`{ast.unparse(n.annotation)}`") for key, n in fields)))
-    for key, found in nodes.items():
-        if not isinstance(found[-1], ast.AnnAssign):
-            parts.append(_function(f"{name}.{key}", _fullest_overload(found), inspect.getattr_static(value, key)))
+    for key, definitions in nodes.items():
+        if not isinstance(definitions[-1], ast.AnnAssign):
+            parts.append(_function(f"{name}.{key}", _fullest_overload(definitions), inspect.getattr_static(value, key)))
     return "\n".join(parts)
 
 
@@ -961,11 +965,11 @@ def _signature(name: str, node: Any) -> str:
     """Return the source signature without `self`, with one parameter per line if it is long."""
     arguments = node.args
     for group in (arguments.posonlyargs, arguments.args):
-        group[:] = [one for one in group if one.arg not in ("self", "cls")]
+        group[:] = [argument for argument in group if argument.arg not in ("self", "cls")]
     every = [*arguments.posonlyargs, *arguments.args, *arguments.kwonlyargs, arguments.vararg, arguments.kwarg]
-    for one in filter(None, every):
-        if one.annotation is not None:
-            one.annotation = ast.Name(_unquoted(one.annotation))
+    for argument in filter(None, every):
+        if argument.annotation is not None:
+            argument.annotation = ast.Name(_unquoted(argument.annotation))
     returns = f" -> {_unquoted(node.returns)}" if node.returns else ""
     inside = DEFAULT.sub(r"\1 = ", ast.unparse(arguments).removeprefix("/, "))
     one_line = f"{name}({inside}){returns}"

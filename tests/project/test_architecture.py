@@ -42,7 +42,7 @@ def test_nothing_subclasses_a_public_class() -> None:
             importlib.import_module(module.name)
     classes = [getattr(api, name) for api in (kafkalite, aio) for name in PUBLIC_CLASSES]
     assert all(map(inspect.isclass, classes))
-    assert [child for one in classes for child in one.__subclasses__()] == []
+    assert [child for parent in classes for child in parent.__subclasses__()] == []
 
 
 def test_only_connect_chooses_a_backend() -> None:
@@ -61,7 +61,7 @@ def test_private_names_cross_only_between_api_aio_and_workers() -> None:
     exempt = {pattern for pattern, rules in lint["per-file-ignores"].items() if "SLF001" in rules}
     assert exempt == {
         "tests/**",
-        *(f"kafkalite/{one}/**" for one in ("{api,workers}", "aio", "{tasks,contrib/django}")),
+        *(f"kafkalite/{packages}/**" for packages in ("{api,workers}", "aio", "{tasks,contrib/django}")),
     }
     of_django = {"_wrapped", "_from_testcase", "_post_teardown"}
     for package, foreign in (("tasks", set()), ("contrib/django", of_django)):

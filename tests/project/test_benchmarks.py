@@ -62,7 +62,7 @@ def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("section", [one.things for one in growth.SECTIONS])
+@pytest.mark.parametrize("section", [section.things for section in growth.SECTIONS])
 def test_growth_is_measured_and_plotted(section: str, tmp_path: Path) -> None:
     page = tmp_path / PAGE.name
     page.write_bytes(PAGE.read_bytes())
@@ -173,12 +173,14 @@ def test_a_page_without_marks_is_left_alone(outcome: report.Outcome, tmp_path: P
 
 def test_the_page_shows_every_row() -> None:
     page = PAGE.read_text("utf-8")
-    assert [row.name for one in EXPERIMENTS for row in one.rows if f"| {row.name}, {row.unit} " not in page] == []
+    assert [
+        row.name for experiment in EXPERIMENTS for row in experiment.rows if f"| {row.name}, {row.unit} " not in page
+    ] == []
 
 
 def test_three_hosts_are_shown_beside_each_other_system() -> None:
     own, alone, *brokers = replicas.SYSTEMS
-    measured = {one: {replicas.MEDIAN: 4.0, replicas.OUTAGE: 8.0} for one in brokers}
+    measured = {broker: {replicas.MEDIAN: 4.0, replicas.OUTAGE: 8.0} for broker in brokers}
     measured |= {own: {replicas.MEDIAN: 2.0, replicas.OUTAGE: 3.0}, alone: {replicas.MEDIAN: 1.0}}
     lines = {name: cells for name, *cells in replicas.Outcome(kills=1, rounds=[measured]).table()}
     assert lines[replicas.MEDIAN.name] == ["2.00 µs", "1.00 µs", "4.00 µs", "4.00 µs"]

@@ -28,25 +28,25 @@ EXEMPT = {
 
 def unprotected(source: str) -> list[str]:
     """Return the functions that create a descriptor before they call `descriptors`."""
-    found = []
+    function_names = []
     for function in ast.walk(ast.parse(source)):
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-            calls = [one for one in ast.walk(function) if isinstance(one, ast.Call)]
-            for call in map(ast.unparse, sorted(calls, key=lambda one: (one.lineno, one.col_offset))):
+            calls = [node for node in ast.walk(function) if isinstance(node, ast.Call)]
+            for call in map(ast.unparse, sorted(calls, key=lambda call_node: (call_node.lineno, call_node.col_offset))):
                 if call.startswith(("descriptors.", "fill_standard(")):
                     break
                 if CREATES.match(call):
-                    found.append(function.name)
-    return found
+                    function_names.append(function.name)
+    return function_names
 
 
 def test_no_call_can_get_a_standard_descriptor() -> None:
-    found = [
+    violations = [
         f"{path.relative_to(PACKAGE).as_posix()}:{name}"
         for path in PACKAGE.rglob("*.py")
         for name in unprotected(path.read_text(encoding="utf-8"))
     ]
-    assert [one for one in found if not one.startswith(tuple(EXEMPT))] == []
+    assert [violation for violation in violations if not violation.startswith(tuple(EXEMPT))] == []
 
 
 def test_an_unprotected_call_is_detected() -> None:

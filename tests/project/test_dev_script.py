@@ -1,4 +1,4 @@
-"""What `dev.py` says on a machine that lacks something. The gate runs both of its commands."""
+"""The messages of `dev.py` on a machine that lacks a prerequisite. The gate runs both of its commands."""
 
 import os
 import shutil

@@ -15,7 +15,7 @@ FIRST_EXTENSION = 10_000
 def test_every_difference_has_an_entry_and_every_entry_a_difference() -> None:
     entries = {line: explanation(line) for line in suite.expected_differences()}
     assert [line for line, entry in entries.items() if entry is None] == []
-    assert [one.pattern for one in KNOWN if one not in entries.values()] == []
+    assert [difference.pattern for difference in KNOWN if difference not in entries.values()] == []
     assert {line.split()[0] for line in entries} <= suite.SCENARIOS.keys()
 
 
@@ -23,9 +23,9 @@ def test_every_advertised_version_of_every_api_is_compared() -> None:
     assert {file.stem for file in suite.RECORDINGS.glob("*.txt")} == suite.SCENARIOS.keys()
     compared = {tuple(label.split()[:2]) for name in suite.SCENARIOS for label in suite.recorded(name)}
     advertised = {
-        (one.api.request.__name__.removesuffix("Request"), f"v{version}")
-        for key, one in ENDPOINTS.items()
-        for version in range(one.api.first, one.api.last + 1)
+        (entry.api.request.__name__.removesuffix("Request"), f"v{version}")
+        for key, entry in ENDPOINTS.items()
+        for version in range(entry.api.first, entry.api.last + 1)
         if key < FIRST_EXTENSION
     }
     assert advertised - compared == set()
@@ -38,9 +38,9 @@ def test_the_page_shows_the_entries() -> None:
     parts = [f"\nOf {count:,} responses, {count - differing:,} are equal in every field.\n"]
     for reason in Reason:
         rows = []
-        for one in (one for one in KNOWN if one.reason is reason):
-            responses = {tuple(line.split(" | ")[:2]) for line in lines if explanation(line) is one}
-            rows.append(f"| {one.kafka} | {one.kafkalite} | {len(responses)} |\n")
+        for difference in (difference for difference in KNOWN if difference.reason is reason):
+            responses = {tuple(line.split(" | ")[:2]) for line in lines if explanation(line) is difference}
+            rows.append(f"| {difference.kafka} | {difference.kafkalite} | {len(responses)} |\n")
         if rows:
             parts += [f"\n## {reason}\n\n| Apache Kafka | kafkalite | Responses |\n|---|---|--:|\n", *rows]
     expected = PAGE.read_text().partition(MARK)[0] + MARK + "".join(parts)

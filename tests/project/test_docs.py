@@ -1,15 +1,16 @@
-"""The pages are true: their examples run, what they say is printed is printed, their links lead somewhere, the
-reference is what the code says, and the README's commands are those of the gate.
+"""The documentation is correct: its examples run and print the output shown, and its links resolve.
+
+The reference pages must also match the code, and the README's commands must be those of the gate.
 
 The blocks of a page run top to bottom in one empty directory:
 
-    python               in one module for the whole page
+    python               runs in one module for the whole page
     python title="x.py"  (or any language) is written to the file x.py
-    sh                   bash, ending at the first failure; `python` and `kafkalite` are those under test
-    text                 below `<!-- output -->`: what the block before it printed; a `…` stands for anything in its
-                         line, a line `…` for any lines
+    sh                   runs in bash, until the first failure; `python` and `kafkalite` are those under test
+    text                 below `<!-- output -->`, is the output of the previous block; a `…` matches anything in its
+                         line, and a line `…` matches any lines
 
-A block below `<!-- no-run -->` is left out, and so are blocks in other languages. Stores that a page leaves there are
+A block below `<!-- no-run -->` is skipped, and so are blocks in other languages. The stores that a page creates are
 checked, unless it says `<!-- leaves damage -->`.
 """
 
@@ -52,7 +53,8 @@ def play(page: str, name: str, monkeypatch: pytest.MonkeyPatch) -> int:
     """Run the page's blocks in the current directory, errors at the page's own lines; how many there were."""
     module = types.ModuleType("page")
     monkeypatch.setitem(sys.modules, "page", module)  # where decorators and serdes look up types
-    said, played = "", 0
+    said = ""
+    played = 0
     for block in blocks(page):
         if block.is_left_out:
             continue

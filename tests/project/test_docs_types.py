@@ -58,10 +58,10 @@ def docstring_examples(source: str) -> Iterator[Block]:
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
             docstring = f"{ast.get_docstring(node) or ''}\n"
-            for found in INDENTED.finditer(docstring):
-                text = textwrap.dedent(found[0])
+            for match in INDENTED.finditer(docstring):
+                text = textwrap.dedent(match[0])
                 if re.match(r"(from \S+ )?import ", text) or is_python(text):
-                    line = node.body[0].lineno + docstring.count("\n", 0, found.start())
+                    line = node.body[0].lineno + docstring.count("\n", 0, match.start())
                     yield Block("python", "", text, line, is_left_out=True, is_output=False)
 
 
@@ -74,13 +74,13 @@ def is_python(text: str) -> bool:
 
 
 def examples_in(paths: Iterable[Path]) -> dict[str, list[Block]]:
-    found = {}
+    by_page = {}
     for path in paths:
         name, text = path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8")
         examples = page_examples(text) if path.suffix == ".md" else list(docstring_examples(text))
         if examples and name not in NOT_EXAMPLES:
-            found[name] = examples
-    return found
+            by_page[name] = examples
+    return by_page
 
 
 def write_package(package: Path, examples: list[Block]) -> None:
@@ -106,7 +106,7 @@ def type_errors(examples: dict[str, list[Block]]) -> list[str]:
         Path(directory, "mypy.ini").write_text(CONFIG, encoding="utf-8")
         command = [sys.executable, "-m", "mypy", "--no-error-summary", "--no-color-output", *packages]
         done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=directory)
-    messages = re.sub(r"(?m)^(page_\w+)[^:]*", lambda found: packages[found[1]], done.stdout + done.stderr)
+    messages = re.sub(r"(?m)^(page_\w+)[^:]*", lambda match: packages[match[1]], done.stdout + done.stderr)
     assert bool(messages) == bool(done.returncode), done
     return messages.splitlines()
 
@@ -169,7 +169,9 @@ def test_mypy_accepts_every_example_and_rejects_the_canaries(examples: dict[str,
 
 def test_no_example_suppresses_type_errors(examples: dict[str, list[Block]]) -> None:
     assert all(map(SUPPRESSION.search, ["x = 1  # type: ignore[misc]", "cast(int, x)", "def f(x: Any): ..."]))
-    assert [f"{name}:{one.line}" for name in examples for one in examples[name] if SUPPRESSION.search(one.text)] == []
+    assert [
+        f"{name}:{example.line}" for name in examples for example in examples[name] if SUPPRESSION.search(example.text)
+    ] == []
 
 
 if __name__ == "__main__":

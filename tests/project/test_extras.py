@@ -35,9 +35,9 @@ def test_the_minimum_versions_are_those_of_pyproject() -> None:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     expected = {
         extra: {
-            one.name: bound.version
-            for one in map(Requirement, lines)
-            for bound in one.specifier
+            requirement.name: bound.version
+            for requirement in map(Requirement, lines)
+            for bound in requirement.specifier
             if bound.operator == ">="
         }
         for extra, lines in declared.items()

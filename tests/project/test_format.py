@@ -1,7 +1,7 @@
-"""docs/format.md is true: its example is what is written, and a reader written from it alone reads every store.
+"""docs/format.md is correct: its example matches the written bytes, and a reader based on it reads every store.
 
-`REWRITE=1 pytest tests/project/test_format.py` regenerates the example's bytes in the document: then read the diff as
-a change of the format, which it is.
+`REWRITE=1 pytest tests/project/test_format.py` regenerates the example's bytes in the document. Review any diff as a
+change of the file format.
 """
 
 import ast
@@ -36,7 +36,8 @@ if TYPE_CHECKING:
     from kafkalite.model import Headers
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "format.md"
-BEGIN, END = "<!-- example: begin", "<!-- example: end"
+BEGIN = "<!-- example: begin"
+END = "<!-- example: end"
 NOON = 1_357_041_600_000
 LAYOUTS = ("store.klite", "store/")
 
@@ -205,7 +206,7 @@ def test_the_example_stands_in_the_document_as_it_is_made() -> None:
     )
     calls = [ast.dump(node) for node in ast.parse(code).body]
     ours = [ast.dump(node) for node in made.body]
-    assert calls[1:] == [one for one in ours if one in calls[1:]]
+    assert calls[1:] == [call for call in ours if call in calls[1:]]
     assert len(calls) == 5
 
 
@@ -346,7 +347,7 @@ def test_compacted_and_moved_batches(path: Path) -> None:
         report = store.check()
         assert report.ok
     assert len(expected["keyed", 0]) == 7
-    assert any(found.flags & RELOCATED for found in kit.frames_of(path, kept._state.log_ids[0]))
+    assert any(stored_frame.flags & RELOCATED for stored_frame in kit.frames_of(path, kept._state.log_ids[0]))
     assert reader.read(path) == expected
 
 
@@ -405,8 +406,8 @@ def test_the_reader_refuses_what_kafkalite_refuses(path: Path) -> None:
                     with pytest.raises((reader.Damaged, KeyError)):
                         reader.read(path)
                     continue
-                found = reader.read(path)
-                assert {log: found[place] for log, place in small_store.LOGS.items()} == expected
+                decoded = reader.read(path)
+                assert {log: decoded[place] for log, place in small_store.LOGS.items()} == expected
     assert reader.read(path) == whole
     assert truth.record_count == sum(map(len, whole.values()))
 
@@ -469,10 +470,10 @@ def test_reader_handles_eras(path: Path, restart: Callable[[], None]) -> None:
     """Each restart of the machine is a new era, in a new segment."""
     for era in range(1, 4):
         fill_and_be_killed(path, seed=era)
-        found = reader.read(path)
+        decoded = reader.read(path)
         restart()
         with kafkalite.connect(path) as store:
-            assert contents(store) == found
+            assert contents(store) == decoded
             metadata = store.topic("plain").append(b"era %d" % era, partition=0)
             (last,) = store.topic("plain").batches(0, start=metadata.offset)
             assert last.leader_epoch == era

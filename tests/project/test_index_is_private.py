@@ -16,14 +16,14 @@ ENGINE_INTERNALS = {"index", "reading", "snapshot", "read_index", "write_index"}
 def uses_of_the_index(source: str) -> Iterator[str]:
     for node in ast.walk(ast.parse(source)):
         match node:
-            case ast.Import(names=names) if any(one.name == "kafkalite.storage.index.index" for one in names):
+            case ast.Import(names=names) if any(alias.name == "kafkalite.storage.index.index" for alias in names):
                 yield ast.unparse(node)
             case ast.ImportFrom(module="kafkalite.storage" | "kafkalite.storage.index", names=names) if any(
-                one.name == "index" for one in names
+                alias.name == "index" for alias in names
             ):
                 yield ast.unparse(node)
             case ast.ImportFrom(module="kafkalite.storage.index.index", names=names):
-                yield from (one.name for one in names if one.name not in VALUES)
+                yield from (alias.name for alias in names if alias.name not in VALUES)
             case ast.Attribute(attr="lmdb_transaction"):
                 yield ast.unparse(node)
             case ast.Attribute(value=owner, attr=name) if name in ENGINE_INTERNALS and "engine" in ast.unparse(owner):

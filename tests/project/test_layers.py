@@ -81,10 +81,10 @@ def test_every_permission_gives_its_reason() -> None:
 )
 def test_canary(tmp_path: Path, module: str, source: str, violation: str) -> None:
     others = {"clock": "", "storage__b": "x = _x = 1", "store": "", "cli__d": "x = 1"}
-    found = breaks(tmp_path, **(others | {module: source}))
-    assert len(found) == 1
-    assert found[0].startswith(module.replace("__", "."))
-    assert violation in found[0]
+    reported = breaks(tmp_path, **(others | {module: source}))
+    assert len(reported) == 1
+    assert reported[0].startswith(module.replace("__", "."))
+    assert violation in reported[0]
 
 
 @pytest.mark.parametrize(

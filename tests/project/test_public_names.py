@@ -1,7 +1,7 @@
-"""What users see: the public names, pinned; what an import costs.
+"""The list of public names is pinned, and importing the package is cheap.
 
-`public_names.txt` is rewritten by `REWRITE=1 python -m pytest tests/project/test_public_names.py`: a name that leaves
-it breaks somebody's program.
+`REWRITE=1 python -m pytest tests/project/test_public_names.py` rewrites `public_names.txt`. Removing a name from it
+breaks users' programs.
 """
 
 import inspect

@@ -46,6 +46,6 @@ def test_pyright_strict_accepts_the_program_and_rejects_its_errors(program: Path
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
     command = [sys.executable, "-m", "pyright", "--pythonpath", sys.executable, "--outputjson", "-p", str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
-    found = json.loads(done.stdout)["generalDiagnostics"]
-    rejected = {entry["range"]["start"]["line"] + 1 for entry in found if entry["severity"] == "error"}
-    assert rejected == _errors(program), json.dumps(found, indent=1)
+    diagnostics = json.loads(done.stdout)["generalDiagnostics"]
+    rejected = {entry["range"]["start"]["line"] + 1 for entry in diagnostics if entry["severity"] == "error"}
+    assert rejected == _errors(program), json.dumps(diagnostics, indent=1)

@@ -19,7 +19,7 @@ def inputs_of(job: dict[str, Any], action: str) -> list[dict[str, Any]]:
 def test_actions_are_pinned_by_commit_hash(path: Path) -> None:
     actions = re.findall(r"\buses: *(.*)", path.read_text())
     assert actions
-    assert [one for one in actions if not re.fullmatch(r"[\w/-]+@[0-9a-f]{40} # v\d+\.\d+\.\d+", one)] == []
+    assert [action for action in actions if not re.fullmatch(r"[\w/-]+@[0-9a-f]{40} # v\d+\.\d+\.\d+", action)] == []
 
 
 def test_distributions_are_downloaded_by_the_ids_that_their_jobs_report() -> None:

@@ -1,4 +1,4 @@
-"""Golden scripts: what is a command, what is compared, what a rewrite keeps."""
+"""Golden scripts: how commands are parsed, which output is compared, and what a rewrite preserves."""
 
 from pathlib import Path
 

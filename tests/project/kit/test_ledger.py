@@ -138,9 +138,9 @@ def test_a_selection_is_held_to_no_floor(suite: pytest.Pytester, selection: tupl
 def test_a_bad_result_fails_any_run(suite: pytest.Pytester, result: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CI")
     (suite.path / "faults" / "test_steps.py").write_text(STEPS.replace("acknowledged(10)", f"{result}(1)"))
-    found = run(suite, "faults/test_steps.py")
-    assert found.ret == pytest.ExitCode.TESTS_FAILED
-    assert f"fault ledger: {result}: 2, not 0" in found.stdout.str()
+    failed_run = run(suite, "faults/test_steps.py")
+    assert failed_run.ret == pytest.ExitCode.TESTS_FAILED
+    assert f"fault ledger: {result}: 2, not 0" in failed_run.stdout.str()
 
 
 @pytest.mark.full

@@ -1,4 +1,4 @@
-"""The check of the order of locks notices violations."""
+"""The lock order checker detects violations."""
 
 from itertools import permutations
 
@@ -11,7 +11,7 @@ from tests.kit import lock_order
 
 
 def violations() -> list[str]:
-    return [one.partition(":")[0] for one in lock_order.take_violations()]
+    return [violation.partition(":")[0] for violation in lock_order.take_violations()]
 
 
 def test_the_order_is_the_documented_one() -> None:

@@ -16,13 +16,13 @@ def reserve_many() -> list[int]:
 
 @pytest.mark.needs("fork")
 def test_no_port_is_returned_twice_although_nothing_listens(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = reserve_many()
+    reserved = reserve_many()
     with closing(Forked(reserve_many)) as child:
-        found += child.result()
-    assert len(set(found)) == 240
-    assert max(found) < 32768
+        reserved += child.result()
+    assert len(set(reserved)) == 240
+    assert max(reserved) < 32768
 
-    own_block = found[0] - found[0] % ports.BLOCKS.step
+    own_block = reserved[0] - reserved[0] % ports.BLOCKS.step
     monkeypatch.setattr(ports, "BLOCKS", range(own_block, own_block + 1, ports.BLOCKS.step))
     with closing(Forked(ports.reserve_port)) as child, pytest.raises(ChildFailedError, match="are in use"):
         child.result()

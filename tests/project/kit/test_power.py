@@ -1,4 +1,4 @@
-"""The disk that can lose its power: what a cut keeps of writes, sizes and names, change by change."""
+"""The simulated disk: which writes, file sizes and names survive a power failure, for each kind of change."""
 
 import os
 import random
@@ -31,10 +31,10 @@ FILE = 7
 
 def a_disk(*changes: Change, data: bytes = b"") -> Disk:
     """A disk with a file of these bytes, safe, and then these changes."""
-    found = Disk(Image([], {"file": (FILE, data)}))
+    simulated_disk = Disk(Image([], {"file": (FILE, data)}))
     for change in changes:
-        found.apply(change)
-    return found
+        simulated_disk.apply(change)
+    return simulated_disk
 
 
 def write(position: int, data: bytes) -> Change:
@@ -50,117 +50,117 @@ def outcomes(found: Disk, count: int = 300) -> set[bytes]:
 
 
 def test_flushed_data_survives_every_power_cut() -> None:
-    found = a_disk(write(0, b"a" * 5000), Change("flush", FILE))
-    assert outcomes(found) == {b"a" * 5000}
+    simulated_disk = a_disk(write(0, b"a" * 5000), Change("flush", FILE))
+    assert outcomes(simulated_disk) == {b"a" * 5000}
     for outcome in (LOST, KEPT, WITHOUT_NAMES, WITHOUT_BYTES, WITHOUT_SIZES):
-        assert content(found, outcome) == b"a" * 5000
+        assert content(simulated_disk, outcome) == b"a" * 5000
 
 
 def test_a_flush_covers_what_was_written_before_it_began() -> None:
     """Not what others wrote while it lasted."""
-    found = a_disk(write(0, b"1"), write(1, b"2"), Change("flush", FILE, size=1), data=b"..")
-    assert content(found, LOST) == b"1."
-    assert content(found, KEPT) == b"12"
-    found.apply(Change("flush", FILE))
-    assert content(found, LOST) == b"12"
+    simulated_disk = a_disk(write(0, b"1"), write(1, b"2"), Change("flush", FILE, size=1), data=b"..")
+    assert content(simulated_disk, LOST) == b"1."
+    assert content(simulated_disk, KEPT) == b"12"
+    simulated_disk.apply(Change("flush", FILE))
+    assert content(simulated_disk, LOST) == b"12"
 
 
 def test_what_was_not_flushed_is_lost_or_kept() -> None:
-    found = a_disk(write(0, b"new"), data=b"old")
-    assert content(found, LOST) == b"old"
-    assert content(found, KEPT) == b"new"
+    simulated_disk = a_disk(write(0, b"new"), data=b"old")
+    assert content(simulated_disk, LOST) == b"old"
+    assert content(simulated_disk, KEPT) == b"new"
 
 
 def test_a_write_is_torn_between_sectors_never_within() -> None:
-    found = a_disk(write(0, b"n" * 3 * SECTOR), data=b"o" * 3 * SECTOR)
-    left = {content(found, Outcome("torn", 0.5, seed=seed)) for seed in range(100)}
+    simulated_disk = a_disk(write(0, b"n" * 3 * SECTOR), data=b"o" * 3 * SECTOR)
+    left = {content(simulated_disk, Outcome("torn", 0.5, seed=seed)) for seed in range(100)}
     old, new = b"o" * SECTOR, b"n" * SECTOR
     assert left == {a + b + c for a in (old, new) for b in (old, new) for c in (old, new)}
 
 
 def test_sectors_of_four_kilobytes_are_whole() -> None:
-    found = a_disk(write(100, b"n" * PAGE), data=b"o" * 2 * PAGE)
-    left = {content(found, Outcome("torn", 0.5, unit=PAGE, seed=seed)) for seed in range(50)}
+    simulated_disk = a_disk(write(100, b"n" * PAGE), data=b"o" * 2 * PAGE)
+    left = {content(simulated_disk, Outcome("torn", 0.5, unit=PAGE, seed=seed)) for seed in range(50)}
     both = b"o" * 100 + b"n" * PAGE + b"o" * (PAGE - 100)
     assert left == {b"o" * 2 * PAGE, both[:PAGE] + b"o" * PAGE, b"o" * PAGE + both[PAGE:], both}
 
 
 def test_writes_are_reordered() -> None:
     """The later one alone may be there."""
-    found = a_disk(write(0, b"1" * SECTOR), write(SECTOR, b"2" * SECTOR), data=bytes(2 * SECTOR))
-    assert bytes(SECTOR) + b"2" * SECTOR in outcomes(found)
-    assert b"1" * SECTOR + bytes(SECTOR) in outcomes(found)
+    simulated_disk = a_disk(write(0, b"1" * SECTOR), write(SECTOR, b"2" * SECTOR), data=bytes(2 * SECTOR))
+    assert bytes(SECTOR) + b"2" * SECTOR in outcomes(simulated_disk)
+    assert b"1" * SECTOR + bytes(SECTOR) in outcomes(simulated_disk)
 
 
 def test_two_writes_to_one_sector_are_one_or_the_first() -> None:
     """The disk gets the sector as the page cache has it: the second never without the first."""
-    found = a_disk(write(0, b"1"), write(1, b"2"), data=b"..")
-    assert outcomes(found) == {b"..", b"1.", b"12"}
+    simulated_disk = a_disk(write(0, b"1"), write(1, b"2"), data=b"..")
+    assert outcomes(simulated_disk) == {b"..", b"1.", b"12"}
 
 
 def test_a_file_that_grew_may_have_any_size_between() -> None:
-    found = a_disk(write(0, b"x" * 5 * SECTOR), data=b"x" * 10)
-    sizes = {len(one) for one in outcomes(found)}
+    simulated_disk = a_disk(write(0, b"x" * 5 * SECTOR), data=b"x" * 10)
+    sizes = {len(outcome) for outcome in outcomes(simulated_disk)}
     assert sizes >= {10, 5 * SECTOR}
     assert len(sizes) > 3
-    assert content(found, WITHOUT_SIZES) == b"x" * 10
-    assert content(found, WITHOUT_BYTES) == b"x" * 10 + bytes(5 * SECTOR - 10)
+    assert content(simulated_disk, WITHOUT_SIZES) == b"x" * 10
+    assert content(simulated_disk, WITHOUT_BYTES) == b"x" * 10 + bytes(5 * SECTOR - 10)
 
 
 def test_zeros_over_what_was_flushed_may_be_lost_like_any_write() -> None:
-    found = a_disk(Change("zeros", FILE, 0, 2 * SECTOR), data=b"o" * 2 * SECTOR)
-    assert content(found, LOST) == b"o" * 2 * SECTOR
-    assert content(found, KEPT) == bytes(2 * SECTOR)
-    assert b"o" * SECTOR + bytes(SECTOR) in outcomes(found)
+    simulated_disk = a_disk(Change("zeros", FILE, 0, 2 * SECTOR), data=b"o" * 2 * SECTOR)
+    assert content(simulated_disk, LOST) == b"o" * 2 * SECTOR
+    assert content(simulated_disk, KEPT) == bytes(2 * SECTOR)
+    assert b"o" * SECTOR + bytes(SECTOR) in outcomes(simulated_disk)
 
 
 def test_reserved_space_reads_as_zeros_and_leaves_what_is_there() -> None:
-    found = a_disk(Change("preallocate", FILE, 0, 20), data=b"o" * 10)
-    assert content(found, KEPT) == b"o" * 10 + bytes(10)
+    simulated_disk = a_disk(Change("preallocate", FILE, 0, 20), data=b"o" * 10)
+    assert content(simulated_disk, KEPT) == b"o" * 10 + bytes(10)
 
 
 def test_truncated_data_may_reappear() -> None:
-    found = a_disk(Change("truncate", FILE, size=0), write(0, b"n"), data=b"old")
-    assert outcomes(found) >= {b"old", b"n", b""}
-    assert content(found, KEPT) == b"n"
+    simulated_disk = a_disk(Change("truncate", FILE, size=0), write(0, b"n"), data=b"old")
+    assert outcomes(simulated_disk) >= {b"old", b"n", b""}
+    assert content(simulated_disk, KEPT) == b"n"
 
 
 def test_a_name_needs_a_flush_of_its_directory() -> None:
     """A flush of the file is not enough."""
-    found = Disk()
+    simulated_disk = Disk()
     for change in (Change("create", FILE, name="file"), write(0, b"data"), Change("flush", FILE)):
-        found.apply(change)
-    assert found.cut(LOST).files == {}
-    assert found.cut(WITHOUT_NAMES).files == {}
-    found.apply(Change("flush directory", name=""))
-    assert found.cut(LOST).files == {"file": (FILE, b"data")}
+        simulated_disk.apply(change)
+    assert simulated_disk.cut(LOST).files == {}
+    assert simulated_disk.cut(WITHOUT_NAMES).files == {}
+    simulated_disk.apply(Change("flush directory", name=""))
+    assert simulated_disk.cut(LOST).files == {"file": (FILE, b"data")}
 
 
 def test_a_name_may_be_there_without_its_data() -> None:
-    found = Disk()
+    simulated_disk = Disk()
     for change in (Change("create", FILE, name="file"), write(0, b"data"), Change("flush directory", name="")):
-        found.apply(change)
-    assert found.cut(LOST).files == {"file": (FILE, b"")}
+        simulated_disk.apply(change)
+    assert simulated_disk.cut(LOST).files == {"file": (FILE, b"")}
 
 
 def test_a_renaming_is_whole_or_not_at_all() -> None:
-    found = a_disk(Change("rename", FILE, name="file", target="other"))
-    assert list(found.cut(LOST).files) == ["file"]
-    assert list(found.cut(KEPT).files) == ["other"]
-    assert {tuple(found.cut(torn(seed)).files) for seed in range(50)} == {("file",), ("other",)}
+    simulated_disk = a_disk(Change("rename", FILE, name="file", target="other"))
+    assert list(simulated_disk.cut(LOST).files) == ["file"]
+    assert list(simulated_disk.cut(KEPT).files) == ["other"]
+    assert {tuple(simulated_disk.cut(torn(seed)).files) for seed in range(50)} == {("file",), ("other",)}
 
 
 def test_a_removed_file_comes_back_with_its_bytes_until_the_directory_is_flushed() -> None:
-    found = a_disk(Change("unlink", name="file"), data=b"data")
-    assert found.cut(LOST).files == {"file": (FILE, b"data")}
-    assert found.cut(KEPT).files == {}
-    found.apply(Change("flush directory", name=""))
-    assert found.cut(LOST).files == {}
+    simulated_disk = a_disk(Change("unlink", name="file"), data=b"data")
+    assert simulated_disk.cut(LOST).files == {"file": (FILE, b"data")}
+    assert simulated_disk.cut(KEPT).files == {}
+    simulated_disk.apply(Change("flush directory", name=""))
+    assert simulated_disk.cut(LOST).files == {}
 
 
 def test_what_lies_in_a_lost_directory_is_lost() -> None:
     """Flushed or not: each directory above has to hold its name."""
-    found = Disk()
+    simulated_disk = Disk()
     for change in (
         Change("mkdir", name="a"),
         Change("mkdir", name="a/b"),
@@ -168,23 +168,25 @@ def test_what_lies_in_a_lost_directory_is_lost() -> None:
         Change("flush directory", name="a/b"),
         Change("flush directory", name="a"),
     ):
-        found.apply(change)
-    assert found.cut(LOST) == Image([], {})
-    found.apply(Change("flush directory", name=""))
-    assert found.cut(LOST) == Image(["a", "a/b"], {"a/b/file": (FILE, b"")})
+        simulated_disk.apply(change)
+    assert simulated_disk.cut(LOST) == Image([], {})
+    simulated_disk.apply(Change("flush directory", name=""))
+    assert simulated_disk.cut(LOST) == Image(["a", "a/b"], {"a/b/file": (FILE, b"")})
 
 
 def test_disk_that_ignores_flushes_keeps_nothing() -> None:
-    found = Disk(Image([], {"file": (FILE, b"old")}), lies=lambda change: change.kind == "flush")
-    found.apply(write(0, b"new"))
-    found.apply(Change("flush", FILE))
-    assert content(found, LOST) == b"old"
+    simulated_disk = Disk(Image([], {"file": (FILE, b"old")}), lies=lambda change: change.kind == "flush")
+    simulated_disk.apply(write(0, b"new"))
+    simulated_disk.apply(Change("flush", FILE))
+    assert content(simulated_disk, LOST) == b"old"
 
 
 def test_seed_determines_the_outcome() -> None:
-    found = a_disk(write(0, os.urandom(50_000)), data=bytes(50_000))
-    assert len({content(found, torn(seed)) for seed in range(20)}) > 10
-    assert [content(found, torn(seed)) for seed in range(5)] == [content(found, torn(seed)) for seed in range(5)]
+    simulated_disk = a_disk(write(0, os.urandom(50_000)), data=bytes(50_000))
+    assert len({content(simulated_disk, torn(seed)) for seed in range(20)}) > 10
+    assert [content(simulated_disk, torn(seed)) for seed in range(5)] == [
+        content(simulated_disk, torn(seed)) for seed in range(5)
+    ]
 
 
 def test_equal_images_and_only_those_have_one_digest() -> None:
@@ -198,8 +200,8 @@ def test_equal_images_and_only_those_have_one_digest() -> None:
 
 def test_a_mixed_index_has_whole_pages_of_several_moments() -> None:
     moments = [bytes([n]) * PAGE * 8 for n in range(3)]
-    found = mixed(moments, random.Random(1))
-    pages = [found[at : at + PAGE] for at in range(0, len(found), PAGE)]
+    mixture = mixed(moments, random.Random(1))
+    pages = [mixture[at : at + PAGE] for at in range(0, len(mixture), PAGE)]
     assert {page[0] for page in pages} == {0, 1, 2}
     assert all(len(set(page)) == 1 for page in pages)
     assert len(mixed([b"", b"short", moments[0]], random.Random(2))) == len(moments[0])
@@ -287,11 +289,11 @@ def test_the_changes_of_a_store_are_all_there_is_on_its_disk(tmp_path: Path, nam
         with kafkalite.connect(tmp_path / name) as store:
             store.topic("t").append(b"value")
             assert store.check().ok
-        found = Disk()
+        simulated_disk = Disk()
         for change in machine.changes:
-            found.apply(change)
-        assert found.cut(KEPT) == machine.image()
-        assert found.cut(LOST) == machine.image()
+            simulated_disk.apply(change)
+        assert simulated_disk.cut(KEPT) == machine.image()
+        assert simulated_disk.cut(LOST) == machine.image()
     assert len(machine.indexes) == len(machine.changes)
     assert machine.indexes[0] is None
     assert machine.indexes[-1]

@@ -1,4 +1,4 @@
-"""Child processes: no output is missed, they stop on request, and their notes outlive them."""
+"""Child processes: no output is missed, they stop on request, and what they record survives them."""
 
 import os
 import signal
@@ -179,8 +179,8 @@ def test_several_writers_share_a_file(tmp_path: Path) -> None:
         "import sys\nfrom pathlib import Path\nfrom tests.kit.procs import AckFile\n"
         "file = AckFile(Path(sys.argv[1]))\nfor n in range(500): file.append(int(sys.argv[2]), n)"
     )
-    with procs.python(code, path, 1) as one, procs.python(code, path, 2) as two:
-        one.succeed()
+    with procs.python(code, path, 1) as first, procs.python(code, path, 2) as two:
+        first.succeed()
         two.succeed()
     for writer in (1, 2):
         assert [number for who, number in AckFile(path).read() if who == writer] == list(range(500))
