@@ -1,4 +1,4 @@
-"""Reads give the same results with the accelerator as without, and it keeps the rules of Python's readers."""
+"""Reads return the same results with and without the accelerator, which follows the rules of the Python readers."""
 
 import asyncio
 import os
@@ -52,9 +52,11 @@ def topic(store: Store) -> Any:
 @pytest.fixture(params=["get", "read"])
 def lookup(request: pytest.FixtureRequest, topic: Any) -> Lookup:
     """Return the key's last record, or None, through either way into the accelerator."""
-    found: Lookup = partial(topic.get, b"k") if request.param == "get" else lambda: [None, *topic.read(key=b"k")][-1]
-    assert in_c(found).value == b"c"
-    return found
+    get_record: Lookup = (
+        partial(topic.get, b"k") if request.param == "get" else lambda: [None, *topic.read(key=b"k")][-1]
+    )
+    assert in_c(get_record).value == b"c"
+    return get_record
 
 
 def in_c(call: Lookup, kind: str = "lookups") -> Any:
@@ -68,10 +70,10 @@ def after_mapping(action: Callable[[], object]) -> Any:
     actions, original = [action], Journal._checked
 
     def checked(journal: Journal, position: int) -> Any:
-        found = original(journal, position)
+        mapped = original(journal, position)
         while actions:
             actions.pop()()
-        return found
+        return mapped
 
     return mock.patch.object(Journal, "_checked", checked)
 
