@@ -1,4 +1,4 @@
-"""A place for a store that is proved sound when the test is over, and must have left nothing behind."""
+"""A fixture for a store's path. After the test, the store must pass `check`, and its threads must have exited."""
 
 import threading
 from collections.abc import Iterator

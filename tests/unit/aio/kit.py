@@ -1,4 +1,4 @@
-"""What the tests of `kafkalite.aio` share: a loop for each test, and a disk that is slow on purpose."""
+"""Helpers for the tests of `kafkalite.aio`: an event loop for each test, and a deliberately slow disk."""
 
 import asyncio
 import functools

@@ -1,4 +1,4 @@
-"""The batching queue of asyncio and the server."""
+"""The batching queue that the asyncio API and the server share."""
 
 import asyncio
 from collections.abc import Sequence
@@ -20,7 +20,9 @@ def test_batches_are_limited_and_each_item_has_its_own_outcome() -> None:
     async def run() -> list[int | BaseException]:
         queue: BatchQueue[int, int] = BatchQueue(process, threads)
         sizes = [1, MAX_BATCH_BYTES - 1, 2 * MAX_BATCH_BYTES, 1, 1]
-        return await asyncio.gather(*(queue.submit(*one) for one in enumerate(sizes)), return_exceptions=True)
+        return await asyncio.gather(
+            *(queue.submit(*arguments) for arguments in enumerate(sizes)), return_exceptions=True
+        )
 
     threads = Threads()
     assert asyncio.run(run()) == [0, refused, 20, broken, broken]

@@ -43,8 +43,8 @@ async def test_start_and_until_match_the_blocking_api(path: Path) -> None:
         for start, until in itertools.product(
             ("earliest", "latest", {0: 3, 2: 1}, at, timedelta(days=1)), ("end", at, {0: 5})
         ):
-            found = [record async for record in topic.read(start=start, until=until)]  # type: ignore[arg-type]
-            assert found == list(same.read(start=start, until=until))  # type: ignore[arg-type]
+            records = [record async for record in topic.read(start=start, until=until)]  # type: ignore[arg-type]
+            assert records == list(same.read(start=start, until=until))  # type: ignore[arg-type]
         assert [record async for record in topic.read(1, start=2, until=4)] == list(same.read(1, start=2, until=4))
         assert [record async for record in topic.tail(2)] == list(same.tail(2))
         batches = [batch async for batch in topic.batches()]
@@ -122,16 +122,16 @@ async def test_an_iterator_survives_raising(path: Path) -> None:
         await raw.append(b"\xfe")
         await raw.append(b"5")
         typed = await store.topic("t", value=str)
-        found: list[object] = []
+        received: list[object] = []
         reading = typed.read()
         while True:
             try:
-                found.append((await anext(reading)).value)
+                received.append((await anext(reading)).value)
             except DeserializationError as error:
-                found.append(error.record.value)
+                received.append(error.record.value)
             except StopAsyncIteration:
                 break
-        assert found == ["1", b"\xff", "3", b"\xfe", "5"]
+        assert received == ["1", b"\xff", "3", b"\xfe", "5"]
         with pytest.raises(StopAsyncIteration):
             await anext(reading)
 
@@ -181,7 +181,7 @@ async def test_followers_get_each_record_as_it_is_committed_and_share_a_socket(p
         for number in range(10):
             assert len(sockets(store)) == 1
             await topic.append(b"%d" % number, partition=number % 2)
-            await soon(lambda number=number: all(len(one) > number for one in seen))  # type: ignore[misc]
+            await soon(lambda number=number: all(len(records) > number for records in seen))  # type: ignore[misc]
         await asyncio.gather(*followers)
         assert seen == [[b"%d" % number for number in range(10)]] * 20
         assert sockets(store) == []

@@ -36,10 +36,10 @@ def test_async_api_has_every_name_of_the_blocking_api(name: str, face: type, our
 @pytest.mark.parametrize(("name", "face", "ours"), BOTH)
 def test_async_methods_take_the_same_parameters(name: str, face: Any, ours: Any) -> None:
     assert name
-    for one in names(face) & names(ours):
-        if inspect.isfunction(getattr(face, one)):
-            expected = list(inspect.signature(getattr(face, one)).parameters)
-            assert list(inspect.signature(getattr(ours, one)).parameters) == expected, one
+    for attribute in names(face) & names(ours):
+        if inspect.isfunction(getattr(face, attribute)):
+            expected = list(inspect.signature(getattr(face, attribute)).parameters)
+            assert list(inspect.signature(getattr(ours, attribute)).parameters) == expected, attribute
     assert list(inspect.signature(aio.connect).parameters) == list(inspect.signature(kafkalite.connect).parameters)
 
 

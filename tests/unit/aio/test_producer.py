@@ -1,4 +1,4 @@
-"""The asynchronous producer and `append`: group commit, errors, memory, cancelling, and a disk that is slow."""
+"""The async producer and `append`: group commit, errors, memory limits, cancellation, and a slow disk."""
 
 import asyncio
 import errno
@@ -59,8 +59,10 @@ async def _sends_of_one_turn(path: Path, monkeypatch: pytest.MonkeyPatch, linger
         async with store.producer(**linger) as producer:
             sent = await asyncio.gather(*(producer.send(topic, b"%d" % number) for number in range(200)))
         assert commits.sizes == [200]
-        found = {(record.partition, record.offset): record.value async for record in topic.read()}
-        assert [found[one.partition, one.offset] for one in sent] == [b"%d" % number for number in range(200)]
+        value_at = {(record.partition, record.offset): record.value async for record in topic.read()}
+        assert [value_at[metadata.partition, metadata.offset] for metadata in sent] == [
+            b"%d" % number for number in range(200)
+        ]
 
 
 @pytest.mark.parametrize("linger", [{}, {"linger_ms": 1}, {"config": {"linger.ms": 1}}])
@@ -96,7 +98,7 @@ async def test_appends_of_many_tasks_share_a_commit_and_each_has_its_own_outcome
         gone = await store.topic("gone")
         await store.delete_topic("gone")
         commits = Commits(store, monkeypatch)
-        found = await asyncio.gather(
+        outcomes = await asyncio.gather(
             *(topic.append(b"%d" % number) for number in range(20)),
             topic.append(b"expected", expected_end_offset=20),
             topic.append(b"conflict", expected_end_offset=20),
@@ -104,8 +106,10 @@ async def test_appends_of_many_tasks_share_a_commit_and_each_has_its_own_outcome
             topic.append_many([b"a", b"b"], expected_end_offset=21),
             return_exceptions=True,
         )
-        assert [one.offset for one in found[:21] if not isinstance(one, BaseException | dict)] == list(range(21))
-        conflict, unknown, many = found[21:]
+        assert [
+            metadata.offset for metadata in outcomes[:21] if not isinstance(metadata, BaseException | dict)
+        ] == list(range(21))
+        conflict, unknown, many = outcomes[21:]
         assert isinstance(conflict, OffsetConflictError)
         assert (conflict.expected, conflict.actual) == (20, 21)
         assert isinstance(unknown, UnknownTopicError)
@@ -362,8 +366,8 @@ async def test_canceled_send_is_still_committed(path: Path) -> None:
         await turns(1)
         for task in tasks:
             task.cancel()
-        found = await asyncio.gather(*tasks, return_exceptions=True)
-        assert [type(error) for error in found] == [asyncio.CancelledError] * 3
+        errors = await asyncio.gather(*tasks, return_exceptions=True)
+        assert [type(error) for error in errors] == [asyncio.CancelledError] * 3
         await producer.flush()
         await topic.append(b"4")
         assert sorted(await values(topic)) == [b"1", b"2", b"3", b"4"]  # type: ignore[type-var]

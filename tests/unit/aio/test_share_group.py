@@ -47,7 +47,7 @@ async def test_each_record_goes_to_one_member_and_asking_for_more_accepts(path: 
         async with store.share_group("g", "jobs") as group:
             assert [record async for record in group.records(until="end")] == []
             assert await group.lag() == {ZERO: 0, TopicPartition("jobs", 1): 0}
-            assert [one["partition"] for one in await group.describe()] == [0, 1]
+            assert [partition["partition"] for partition in await group.describe()] == [0, 1]
 
 
 @in_loop
@@ -57,12 +57,12 @@ async def test_acknowledgements_are_queued_immediately_and_written_by_commit(pat
         dead = await store.topic("dead", value=int)
         await jobs.append_many(range(3))
         async with store.share_group("g", jobs, dead_letter=dead) as group:
-            zero, one, two = await group.poll(timeout=0)
-            group.accept(zero)
-            group.release(one)
-            group.reject(two)
+            first, second, third = await group.poll(timeout=0)
+            group.accept(first)
+            group.release(second)
+            group.reject(third)
             with pytest.raises(InvalidRecordStateError):
-                group.accept(zero)
+                group.accept(first)
             await group.commit()
             assert await group.lag() == {ZERO: 1}
             assert group.archived_count == 1
@@ -81,8 +81,8 @@ async def test_in_flight_records_are_released_on_exit(path: Path) -> None:
                     if record.value == 2:
                         raise ZeroDivisionError
         async with store.share_group("g", jobs) as group:
-            found = [(record.value, record.delivery_count) async for record in group.records(until="end")]
-        assert sorted(found) == [(2, 2), (3, 1), (4, 1)]
+            delivered = [(record.value, record.delivery_count) async for record in group.records(until="end")]
+        assert sorted(delivered) == [(2, 2), (3, 1), (4, 1)]
 
 
 @in_loop
@@ -151,9 +151,9 @@ async def test_limits_of_an_iterator_hold(path: Path) -> None:
         jobs = await store.topic("jobs", value=int)
         await jobs.append_many(range(5))
         async with store.share_group("g", [jobs]) as group:
-            some = group.records(until="end", max_records=2)
-            assert await _all(some) == [0, 1]
-            assert [record async for record in some] == []
+            limited = group.records(until="end", max_records=2)
+            assert await _all(limited) == [0, 1]
+            assert [record async for record in limited] == []
             assert await _all(group.records(until=None, timeout=1e-9)) == [2, 3, 4]  # it looks before it times out
             assert await group.poll(timeout=0.01) == []
             for wrong in ({"until": "start"}, {"max_records": 0}):
@@ -194,9 +194,9 @@ async def _seen_in_spite_of_cancelling(
 
 async def _take(kind: str, group: aio.ShareGroup[bytes, int], records: Any) -> list[int]:
     """The next record or records, all delivered for the first time as far as anybody has seen."""
-    found = [await anext(records)] if kind == "records" else await group.poll(timeout=None)
-    assert [record.delivery_count for record in found] == [1] * len(found)
-    return [record.value for record in found]
+    delivered = [await anext(records)] if kind == "records" else await group.poll(timeout=None)
+    assert [record.delivery_count for record in delivered] == [1] * len(delivered)
+    return [record.value for record in delivered]
 
 
 @in_loop
@@ -214,8 +214,8 @@ async def test_records_acquired_for_a_canceled_task_are_returned_immediately(pat
                         await task
                     assert await other.poll(timeout=0) == []
                     go_on.set()
-                found = await other.poll(timeout=PATIENCE)
-                assert [(record.value, record.delivery_count) for record in found] == [(7, 1)], kind
+                delivered = await other.poll(timeout=PATIENCE)
+                assert [(record.value, record.delivery_count) for record in delivered] == [(7, 1)], kind
 
 
 @contextmanager
@@ -227,10 +227,10 @@ def _slow(group: aio.ShareGroup[bytes, int]) -> Iterator[tuple[threading.Event, 
     fetch = member.fetch
 
     def slow(*arguments: Any) -> bool:
-        found = fetch(*arguments)
+        fetched = fetch(*arguments)
         has_acquired.set()
         assert go_on.wait(PATIENCE)
-        return found
+        return fetched
 
     member.fetch = slow  # type: ignore[method-assign]
     try:
@@ -270,7 +270,7 @@ async def test_one_task_takes_others_may_acknowledge_and_ask(path: Path) -> None
                 group.accept(record)  # asking for the next has done it
             assert await group.lag() == {ZERO: 0}
             await jobs.append(2)
-            assert [one.value for one in await waiting] == [2]
+            assert [delivered.value for delivered in await waiting] == [2]
 
 
 @in_loop

@@ -1,4 +1,4 @@
-"""The asynchronous store: opening, topics, what is done in threads, closing; several loops in turn."""
+"""The async store: opening, topics, work that runs in threads, closing, and use from successive event loops."""
 
 import asyncio
 import gc
@@ -41,14 +41,16 @@ async def test_a_store_is_opened_with_a_block_or_awaited(path: Path) -> None:
 async def test_connect_passes_its_arguments_to_the_store(path: Path) -> None:
     with pytest.raises(StoreNotFoundError):
         await aio.connect(path, create=False)
-    async with aio.connect(path, durability="interval", flush_interval_ms=50, config={"segment.bytes": 1 << 20}) as one:
-        assert (one.settings["durability"], one.settings["flush_interval_ms"]) == ("interval", 50)
-        assert one.settings["segment_bytes"] == 1 << 20
+    async with aio.connect(
+        path, durability="interval", flush_interval_ms=50, config={"segment.bytes": 1 << 20}
+    ) as configured:
+        assert (configured.settings["durability"], configured.settings["flush_interval_ms"]) == ("interval", 50)
+        assert configured.settings["segment_bytes"] == 1 << 20
         with pytest.raises(StoreSettingsError):
             await aio.connect(path, durability="none")
-        await one.alter(durability="commit", flush_interval_ms=60)
-        assert (one.settings["durability"], one.settings["flush_interval_ms"]) == ("commit", 60)
-        await one.topic("t")
+        await configured.alter(durability="commit", flush_interval_ms=60)
+        assert (configured.settings["durability"], configured.settings["flush_interval_ms"]) == ("commit", 60)
+        await configured.topic("t")
     async with aio.connect(path, read_only=True) as reader:
         topic = await reader.topic("t")
         with pytest.raises(StorePermissionError):
@@ -80,9 +82,9 @@ async def test_topics_are_made_found_altered_and_deleted(path: Path) -> None:
 @in_loop
 async def test_many_tasks_that_get_one_topic_make_it_once(path: Path) -> None:
     async with aio.connect(path) as store:
-        found = await asyncio.gather(*(store.topic("t", partitions=2) for _ in range(30)))
-        await asyncio.gather(*(topic.append(b"1") for topic in found))
-        assert len(await values(found[0])) == 30
+        topics = await asyncio.gather(*(store.topic("t", partitions=2) for _ in range(30)))
+        await asyncio.gather(*(topic.append(b"1") for topic in topics))
+        assert len(await values(topics[0])) == 30
         assert len(ours()) <= 4
 
 
@@ -305,7 +307,7 @@ async def test_a_cancelled_connect_leaves_nothing_open(path: Path) -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
     del task
-    await soon(lambda: all(one in before for one in kafkalite.storage.engine._open_engines()))
+    await soon(lambda: all(engine in before for engine in kafkalite.storage.engine._open_engines()))
     gc.collect()  # a store that was dropped instead of closed would warn
     await soon(lambda: not ours())
 

@@ -1,4 +1,4 @@
-"""A send that fails in another task holds back the group, unless the program handles its error."""
+"""A failed send in another asyncio task blocks the group's progress, unless the application handles the error."""
 
 import asyncio
 from contextlib import suppress

@@ -27,20 +27,20 @@ ZERO = TopicPartition("source", 0)
 @in_loop
 async def test_records_become_visible_together_on_exit(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
-        one, two = await store.topic("one", value=int), await store.topic("two")
+        first_topic, second_topic = await store.topic("one", value=int), await store.topic("two")
         async with producer.transaction() as tx:
-            sent = await tx.send(one, 1, key=b"k", headers=[("h", b"x")])
+            sent = await tx.send(first_topic, 1, key=b"k", headers=[("h", b"x")])
             many = await tx.send_many("two", [b"a", b"b"])
             assert repr(tx) == "<aio.Transaction that is open>"
             assert not sent.done()
-            assert await values(one) == await values(two) == []
+            assert await values(first_topic) == await values(second_topic) == []
         assert sent.result()[:3] == ("one", 0, 0)
         assert many.result() == {0: range(2)}
-        assert (await values(one), await values(two)) == ([1], [b"a", b"b"])
+        assert (await values(first_topic), await values(second_topic)) == ([1], [b"a", b"b"])
         async with store.transaction() as first, store.transaction() as second:
-            await first.send(one, 2)
-            await second.send(one, 3)
-        assert sorted(await values(one)) == [1, 2, 3]
+            await first.send(first_topic, 2)
+            await second.send(first_topic, 3)
+        assert sorted(await values(first_topic)) == [1, 2, 3]
 
 
 @in_loop
@@ -78,7 +78,9 @@ async def test_offsets_of_a_consumer_elsewhere_are_committed_with_the_records(pa
             await tx.send(source, 3)
             await tx.send_offsets({ZERO: 2}, GroupMetadata("elsewhere"))
         (group,) = await store.admin.groups()
-        assert [(one.topic, one.committed, one.lag) for one in group.partitions] == [("source", 2, 1)]
+        assert [(partition.topic, partition.committed, partition.lag) for partition in group.partitions] == [
+            ("source", 2, 1)
+        ]
         await store.admin.delete_group("elsewhere")
         assert await store.admin.groups() == []
 
@@ -226,10 +228,10 @@ async def test_transaction_is_atomic_under_cancellation_at_any_iteration(path: P
             done += not isinstance((await asyncio.gather(task, return_exceptions=True))[0], asyncio.CancelledError)
             async with producer.transaction() as tx:
                 await tx.send(topic, -1)
-        found = await values(topic)
-        assert found.count(-1) == 60
-        assert all(found.count(number) in (0, 2) for number in range(60))
-        assert len({number for number in found if number >= 0}) >= done
+        stored = await values(topic)
+        assert stored.count(-1) == 60
+        assert all(stored.count(number) in (0, 2) for number in range(60))
+        assert len({number for number in stored if number >= 0}) >= done
 
 
 @in_loop
