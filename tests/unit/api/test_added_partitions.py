@@ -1,6 +1,6 @@
 """Adding partitions, in this process or another: the effect on handles, producers and followers.
 
-Groups are in `test_group_growth`. In each layout.
+The tests run in each storage layout. `local/groups/test_growth.py` covers groups.
 """
 
 import threading
@@ -59,10 +59,10 @@ def test_keys_use_the_new_partition_count(store: Store) -> None:
     keys = [b"%d" % number for number in range(40)]
     topic.append(b"", key=keys[0])
     topic.alter(partitions=7)
-    found = [topic.append(b"", key=key).partition for key in keys]
+    partitions = [topic.append(b"", key=key).partition for key in keys]
     many = topic.append_many(keys, keys=keys)
-    assert found == [KeyPartitions(7)[key] for key in keys]
-    assert {number: len(offsets) for number, offsets in many.items()} == Counter(found)
+    assert partitions == [KeyPartitions(7)[key] for key in keys]
+    assert {number: len(offsets) for number, offsets in many.items()} == Counter(partitions)
 
 
 def test_records_without_a_key_go_to_new_partitions_as_well(store: Store) -> None:
@@ -140,8 +140,8 @@ def test_threads_with_different_partition_counts_agree_on_one(store: Store) -> N
             return None
 
     with ThreadPoolExecutor(8) as pool:
-        found = list(pool.map(ask, range(2, 10)))
-    assert [count for count in found if count] == [store.topic("t").partition_count]
+        counts = list(pool.map(ask, range(2, 10)))
+    assert [count for count in counts if count] == [store.topic("t").partition_count]
 
 
 def test_unchosen_partition_count_survives_rebuild_and_backup(tmp_path: Path, open_store: OpenStore) -> None:
@@ -167,10 +167,10 @@ def test_keys_are_spread_over_new_partitions_from_the_next_batch_on(store: Store
         open_ones = [producer.send(topic, b"", key=key) for key in keys]
         topic.alter(partitions=9)
         producer.flush()
-        assert [one.result().partition for one in open_ones] == [KeyPartitions(2)[key] for key in keys]
+        assert [delivery.result().partition for delivery in open_ones] == [KeyPartitions(2)[key] for key in keys]
         for target in (topic, "t", store.topic("t")):
             later = [producer.send(target, b"", key=key) for key in keys]
-            assert [one.result().partition for one in later] == [KeyPartitions(9)[key] for key in keys]
+            assert [delivery.result().partition for delivery in later] == [KeyPartitions(9)[key] for key in keys]
 
 
 def test_records_without_a_key_reach_new_partitions(store: Store) -> None:
@@ -197,12 +197,12 @@ def test_threads_send_by_key_while_the_topic_grows(store: Store) -> None:
             topic.alter(partitions=count)
         for thread in threads:
             thread.join(PATIENCE)
-    found = defaultdict(list)
+    values_by_key = defaultdict(list)
     for number in range(topic.partition_count):
         for record in topic.read(number):
-            found[record.key].append(int(record.value or b""))
+            values_by_key[record.key].append(int(record.value or b""))
             assert record.partition in {KeyPartitions(count)[record.key or b""] for count in (1, *counts)}
-    assert {key: sorted(numbers) for key, numbers in found.items()} == {
+    assert {key: sorted(numbers) for key, numbers in values_by_key.items()} == {
         b"%d" % name: list(range(600)) for name in range(3)
     }
 
@@ -219,20 +219,20 @@ def test_a_follower_of_a_whole_topic_follows_new_partitions_from_their_beginning
     topic.append_many([b"a", b"b"], partition=3)
     topic.append(b"c", partition=2)
     for records in (following, several):
-        found = values(islice(records, 3 if start == "latest" else 7))
-        assert [value for value in found if value in (b"a", b"b")] == [b"a", b"b"]
-        assert b"c" in found
+        received = values(islice(records, 3 if start == "latest" else 7))
+        assert [value for value in received if value in (b"a", b"b")] == [b"a", b"b"]
+        assert b"c" in received
 
 
 def test_a_follower_of_one_partition_or_of_those_it_named_stays_with_them(store: Store) -> None:
     topic = numbered(store, partitions=2, count=1)
-    one, named = topic.read(1, until=None), topic.read(start={0: 0}, until=None)
-    assert (next(one).partition, next(named).partition) == (1, 0)
+    single, named = topic.read(1, until=None), topic.read(start={0: 0}, until=None)
+    assert (next(single).partition, next(named).partition) == (1, 0)
     topic.alter(partitions=3)
     topic.append(b"new", partition=2)
     topic.append(b"next", partition=1)
     topic.append(b"next", partition=0)
-    assert (next(one).value, next(named).value) == (b"next", b"next")
+    assert (next(single).value, next(named).value) == (b"next", b"next")
 
 
 def test_reading_to_the_end_reads_the_partitions_of_the_call(store: Store) -> None:

@@ -1,4 +1,4 @@
-"""Bad input: each error names the thing, the value and the fix."""
+"""Invalid input: each error names the argument, its value, and the fix."""
 
 import contextlib
 import os
@@ -25,11 +25,11 @@ OpenStore = Callable[..., Store]
 
 
 SCOPES: dict[str, Callable[..., Any]] = {
-    "store": lambda store, **given: kafkalite.connect(store.path, **given),
-    "store alter": lambda store, **given: store.alter(**given),
-    "topic": lambda store, **given: store.topic("t", **given),
-    "topic alter": lambda store, **given: store.topic("altered").alter(**given),
-    "producer": lambda store, **given: store.producer(**given),
+    "store": lambda store, **options: kafkalite.connect(store.path, **options),
+    "store alter": lambda store, **options: store.alter(**options),
+    "topic": lambda store, **options: store.topic("t", **options),
+    "topic alter": lambda store, **options: store.topic("altered").alter(**options),
+    "producer": lambda store, **options: store.producer(**options),
 }
 TYPOS = {
     "store": ("flush_intervall_ms", "flush_interval_ms"),
@@ -42,17 +42,17 @@ TYPOS = {
 
 @pytest.mark.parametrize("scope", SCOPES)
 def test_config_must_be_a_mapping_of_names(store: Store, scope: str) -> None:
-    for given in ("x", {1: 1}):
+    for config in ("x", {1: 1}):
         with pytest.raises(ConfigError, match="config= is not valid"):
-            SCOPES[scope](store, config=given)
+            SCOPES[scope](store, config=config)
 
 
 @pytest.mark.parametrize("scope", SCOPES)
 def test_unknown_setting_gets_a_suggestion_in_both_forms(store: Store, scope: str) -> None:
     wrong, right = TYPOS[scope]
-    for given, shown in (({wrong: 1}, wrong), ({"config": {wrong.replace("_", "."): 1}}, wrong.replace("_", "."))):
+    for options, shown in (({wrong: 1}, wrong), ({"config": {wrong.replace("_", "."): 1}}, wrong.replace("_", "."))):
         with pytest.raises(ConfigError) as caught:
-            SCOPES[scope](store, **given)
+            SCOPES[scope](store, **options)
         assert f"unknown {scope.split(maxsplit=1)[0]} setting {shown!r}: did you mean {right!r}?" in str(caught.value)
     assert "t" not in store.topics()
 

@@ -1,4 +1,4 @@
-"""ConsumerGroup in one process: what is confirmed and committed when, and what each call refuses."""
+"""`ConsumerGroup` in one process: when offsets are confirmed and committed, and which calls are rejected."""
 
 import itertools
 import sys
@@ -162,9 +162,9 @@ def test_requesting_the_next_batch_confirms_the_previous_batch(store: Store) -> 
 @pytest.mark.parametrize("way", ["records", "batches"])
 def test_ends_are_taken_at_the_call(store: Store, topic: Topic[Any, Any], way: str) -> None:
     with store.consumer_group("g", topic) as group:
-        found = getattr(group, way)(until="end")
+        iterator = getattr(group, way)(until="end")
         topic.append(b"later")
-        flat = found if way == "records" else itertools.chain.from_iterable(found)
+        flat = iterator if way == "records" else itertools.chain.from_iterable(iterator)
         first = offsets(flat)
         # A batch is never cut: what is taken at the call is where to stop asking.
         assert first[:6] == [0, 1, 2, 3, 4, 5]
@@ -192,10 +192,10 @@ def test_timeout_counts_the_seconds_without_a_record(
         deadline._end -= passed
 
     with store.consumer_group("g", topic) as group:
-        found = group.records(until=None, timeout=5 * hour)
-        assert offsets(itertools.islice(found, 6)) == [0, 1, 2, 3, 4, 5]
+        records = group.records(until=None, timeout=5 * hour)
+        assert offsets(itertools.islice(records, 6)) == [0, 1, 2, 3, 4, 5]
         monkeypatch.setattr(engine_of(store).wakeup, "wait", wait)
-        assert offsets(found) == [6, 7]  # together more than the timeout
+        assert offsets(records) == [6, 7]  # together more than the timeout
         assert hours_to_next == []
 
 
@@ -210,8 +210,8 @@ def test_until_end_leaves_paused_partitions_out_of_the_records_and_not_of_the_en
     topic = filled(store, 3, partitions=2)
     with store.consumer_group("g", topic) as group:
         group.pause([FIRST])
-        found = list(group.records(until="end", timeout=0.1))
-        assert [(record.partition, record.offset) for record in found] == [(1, 0), (1, 1), (1, 2)]
+        records = list(group.records(until="end", timeout=0.1))
+        assert [(record.partition, record.offset) for record in records] == [(1, 0), (1, 1), (1, 2)]
         assert group.lag() == {FIRST: 3, SECOND: 0}
         group.resume([FIRST])
         assert offsets(group.records(until="end")) == [0, 1, 2]
@@ -424,16 +424,16 @@ def test_a_callback_that_polls_repeats_no_record_of_its_loop(store: Store, *, po
         assert member.assignment == [FIRST]
         for number in range(6):
             topic.append(b"%d" % number, partition=0)
-        found = []
+        received = []
         for record in (
             itertools.chain.from_iterable(iter(lambda: member.poll(timeout=0, max_records=1), [])) if polls else member
         ):
-            found.append(record.offset)
+            received.append(record.offset)
             if record.offset == 2:
                 other.close()
             if record.offset == 5:
                 member.stop()
-        assert (found, in_callback) == ([0, 1, 2, 4, 5], [3])
+        assert (received, in_callback) == ([0, 1, 2, 4, 5], [3])
         assert member.position()[FIRST] == 6
 
 
@@ -702,6 +702,6 @@ def test_a_partition_that_was_asked_for_and_left_goes_on_where_it_was(open_store
         seen = group.poll(max_records=2)
         with store.consumer_group("g", topic):
             pass
-        while found := group.poll(timeout=0):
-            seen += found
+        while records := group.poll(timeout=0):
+            seen += records
     assert sorted(record.value for record in seen) == [*range(5), *range(10, 15)]

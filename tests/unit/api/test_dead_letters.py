@@ -1,4 +1,4 @@
-"""`kafkalite.dead_letters` and `kafkalite.resend`. The tests of the command cover more of them."""
+"""`kafkalite.dead_letters` and `kafkalite.resend`. The tests of the command line cover more cases."""
 
 from pathlib import Path
 
@@ -43,7 +43,7 @@ def test_malformed_headers_are_none(store: kafkalite.Store, value: bytes | None)
 
 def test_the_last_failure_is_not_mixed_with_an_earlier_one(store: kafkalite.Store) -> None:
     store.topic("failed").append(b"x", headers=[*SOURCE, ("_dlq.errors.message", b"old"), ("_dlq.errors.topic", b"b")])
-    assert [(one.source_topic, one.error) for one in kafkalite.dead_letters(store, "failed")] == [("b", None)]
+    assert [(letter.source_topic, letter.error) for letter in kafkalite.dead_letters(store, "failed")] == [("b", None)]
 
 
 def test_listing_needs_two_reads_of_a_read_only_store(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,11 +56,11 @@ def test_listing_needs_two_reads_of_a_read_only_store(path: Path, monkeypatch: p
         assert report == ResendReport({"orders": 4}, 8, 0)
         failed.append(b"new", partition=0)
     reads, read = [], kafkalite.Topic.read
-    monkeypatch.setattr(kafkalite.Topic, "read", lambda it, **how: reads.append(it.name) or read(it, **how))  # type: ignore[func-returns-value]
+    monkeypatch.setattr(kafkalite.Topic, "read", lambda topic, **how: reads.append(topic.name) or read(topic, **how))  # type: ignore[func-returns-value]
     monkeypatch.delattr(kafkalite.Store, "topics")
     with kafkalite.connect(path, read_only=True) as store:
         *skipped, new = values(store)
-    assert (sorted(int(one or b"") for one in skipped), new) == ([0, 1, 2, 3, 8, 9, 10, 11], b"new")
+    assert (sorted(int(value or b"") for value in skipped), new) == ([0, 1, 2, 3, 8, 9, 10, 11], b"new")
     assert reads == ["failed.skipped", "failed", "failed"]
 
 
@@ -84,10 +84,14 @@ def test_an_error_keeps_earlier_transactions(
     store.topic("failed").append_many([b"a", b"b", b"c", b"d", b"e"], headers=[*[SOURCE] * 3, headers, SOURCE])
     with pytest.raises(error, match=text):
         kafkalite.resend(store, "failed")
-    assert ([one.value for one in orders.read()], values(store)) == ([b"a", b"b"], [b"c", b"d", b"e"])
-    assert kafkalite.resend(store, "failed", where=lambda one: one.source_topic == "orders") == ({"orders": 2}, 1, 0)
+    assert ([record.value for record in orders.read()], values(store)) == ([b"a", b"b"], [b"c", b"d", b"e"])
+    assert kafkalite.resend(store, "failed", where=lambda letter: letter.source_topic == "orders") == (
+        {"orders": 2},
+        1,
+        0,
+    )
     assert kafkalite.resend(store, "failed", to="orders") == ({"orders": 1}, 0, 0)
-    assert [one.value for one in orders.read()] == [b"a", b"b", b"c", b"e", b"d"]
+    assert [record.value for record in orders.read()] == [b"a", b"b", b"c", b"e", b"d"]
 
 
 def test_invalid_arguments_are_refused(store: kafkalite.Store) -> None:
@@ -124,7 +128,7 @@ def test_another_member_never_causes_a_false_success(store: kafkalite.Store, mon
 
         monkeypatch.setattr("kafkalite.system.clock.sleep", sleep)
         assert kafkalite.resend(store, "failed") == ({"orders": 1}, 0, 0)
-    assert [one.value for one in orders.read()] == [b"a"]
+    assert [record.value for record in orders.read()] == [b"a"]
 
 
 def test_a_filter_is_asked_once_for_each_letter(store: kafkalite.Store) -> None:
@@ -147,4 +151,4 @@ def test_resend_fits_its_transactions_into_max_commit_bytes(store: kafkalite.Sto
     store.topic("big.dead").append_many([b"v"] * 3, keys=keys)
     store.alter(max_commit_bytes=1 << 20)
     assert kafkalite.resend(store, "big.dead", to="big").sent == {"big": 3}
-    assert [one.key for one in jobs.read()] == keys
+    assert [record.key for record in jobs.read()] == keys

@@ -1,4 +1,4 @@
-"""Followers of keys, when their scan lags or fails."""
+"""Readers that follow a key with `until=None`, when the thread that scans the topic for them lags or fails."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -23,7 +23,7 @@ with_and_without_index = pytest.mark.parametrize("key_index", [True, False])
 def start_scans(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
     """Scans read nothing until this is called."""
     started, run = threading.Event(), Scan._run
-    monkeypatch.setattr(Scan, "_run", lambda *given: started.wait() and run(*given))
+    monkeypatch.setattr(Scan, "_run", lambda *arguments: started.wait() and run(*arguments))
     yield started.set
     started.set()
 
@@ -49,13 +49,13 @@ def test_followers_continue_after_damage(store: Store, start_scans: Any, key_ind
     damaged = frames_of(store.path, LOG)[1].position + 103
     flip(store.path, damaged)
     start_scans()
-    for one in followers:
-        assert next(one).offset == 0
+    for follower in followers:
+        assert next(follower).offset == 0
         with pytest.raises(CorruptRecordError, match="offsets 1 to 1"):
-            next(one)
-        assert next(one).offset == 2
+            next(follower)
+        assert next(follower).offset == 2
     topic.append(b"value", key=b"a")
-    assert [next(one).offset for one in followers] == [3] * 3
+    assert [next(resumed).offset for resumed in followers] == [3] * 3
     flip(store.path, damaged)
 
 
@@ -91,7 +91,7 @@ def test_a_slow_follower_reads_the_current_history(store: Store) -> None:
 def test_closing_a_handle_wakes_only_its_followers(store: Store, open_store: Callable[..., Store]) -> None:
     other = open_store(store.path)
     with ThreadPoolExecutor() as pool:
-        kept, closed = (pool.submit(next, follow(one.topic("t"), b"a")) for one in (store, other))
+        kept, closed = (pool.submit(next, follow(handle.topic("t"), b"a")) for handle in (store, other))
         until(lambda: sleepers() == 2)
         other.close()
         assert isinstance(closed.exception(), ClosedError)
@@ -103,7 +103,7 @@ def test_a_scans_thread_ends_with_it(store: Store, monkeypatch: pytest.MonkeyPat
     topic, before = store.topic("t"), set(threading.enumerate())
     monkeypatch.setattr(background, "IDLE_SECONDS", 90)
     records = follow(topic, b"a")
-    (thread,) = (one for one in set(threading.enumerate()) - before if one.name == "kafkalite-scan")
+    (thread,) = (candidate for candidate in set(threading.enumerate()) - before if candidate.name == "kafkalite-scan")
     del records
     topic.append(b"")
     until(lambda: not thread.is_alive())

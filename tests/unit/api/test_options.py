@@ -20,7 +20,11 @@ SETTINGS = {"topic": TopicSettings.__optional_keys__, "consumer_group": GroupSet
 
 @for_each(METHODS)
 def test_the_options_are_the_methods_keyword_arguments(method: Callable[..., object]) -> None:
-    named = {name for name, one in inspect.signature(method).parameters.items() if one.kind is one.KEYWORD_ONLY}
-    (options,) = {get_args(one.__annotations__["options"])[0] for one in get_overloads(method)}
+    named = {
+        name
+        for name, parameter in inspect.signature(method).parameters.items()
+        if parameter.kind is parameter.KEYWORD_ONLY
+    }
+    (options,) = {get_args(overload.__annotations__["options"])[0] for overload in get_overloads(method)}
     expected = named - {"key", "keys", "value"} | SETTINGS.get(method.__name__, set())
     assert (get_origin(options) or options).__optional_keys__ == expected

@@ -1,4 +1,4 @@
-"""Producer: when batches are committed, in which order, and what becomes of what could not be. In each layout."""
+"""`Producer`, in each storage layout: when and in which order batches are committed, and what happens if that fails."""
 
 import gc
 import math
@@ -47,7 +47,8 @@ class Refusals:
             raise self.before
         self._commit_all(operations, timeout, waits)
         if self.after_once is not None:
-            error, self.after_once = self.after_once, None
+            error = self.after_once
+            self.after_once = None
             raise error
 
 
@@ -241,8 +242,8 @@ def test_send_many_takes_iterables_of_all_kinds_and_columns_beside_them(store: S
     with store.producer() as producer:
         keyed = producer.send_many(topic, generate(), keys=(b"%d" % (number % 50) for number in range(25_000)))
         assert sum(map(len, keyed.result().values())) == 25_000
-        for some in ([b"a"], (b"a",), iter([b"a"]), {b"a": 1}, {b"a"}):
-            assert producer.send_many(topic, some, partition=0, timestamps_ms=[7], headers=[{"h": None}]).result()
+        for iterable in ([b"a"], (b"a",), iter([b"a"]), {b"a": 1}, {b"a"}):
+            assert producer.send_many(topic, iterable, partition=0, timestamps_ms=[7], headers=[{"h": None}]).result()
     by_key: dict[bytes | None, list[int]] = defaultdict(list)
     for record in topic.read():
         if record.key is not None:
@@ -314,24 +315,25 @@ def test_a_stream_of_many_mebibytes_goes_through_a_small_buffer(store: Store) ->
 
 def test_each_threads_order_is_kept_per_partition(store: Store) -> None:
     topic = store.topic("t", partitions=3)
-    threads_count, each = 6, 1500
+    threads_count = 6
+    sends_per_thread = 1500
     begin = threading.Barrier(threads_count)
     wrong: list[Any] = []
 
     def work(number: int, producer: Any) -> None:
         begin.wait()
         deliveries = []
-        for count in range(each):
+        for count in range(sends_per_thread):
             deliveries.append(producer.send(topic, b"%d %d" % (number, count), partition=count % 3))
             if count % 400 == 399:
                 producer.flush()
         for count, delivery in enumerate(deliveries):
             placed = delivery.result(PATIENCE)
-            found[number].append((placed.partition, placed.offset))
+            positions[number].append((placed.partition, placed.offset))
             if placed.partition != count % 3:
                 wrong.append((placed, count))
 
-    found: dict[int, list[tuple[int, int]]] = defaultdict(list)
+    positions: dict[int, list[tuple[int, int]]] = defaultdict(list)
     with store.producer(linger_ms=0.2, batch_size=700) as producer:
         threads = [threading.Thread(target=work, args=(number, producer)) for number in range(threads_count)]
         for thread in threads:
@@ -342,12 +344,12 @@ def test_each_threads_order_is_kept_per_partition(store: Store) -> None:
         assert producer._queue.bytes == 0, "the account of what waits has drifted"
     assert wrong == []
     placed = {(record.partition, record.offset): record.value for record in topic.read()}
-    assert len(placed) == threads_count * each
+    assert len(placed) == threads_count * sends_per_thread
     for number in range(threads_count):
-        mine = [b"%d %d" % (number, count) for count in range(each)]
-        assert [placed[place] for place in found[number]] == mine
+        mine = [b"%d %d" % (number, count) for count in range(sends_per_thread)]
+        assert [placed[place] for place in positions[number]] == mine
         for partition in range(3):
-            offsets = [offset for at, offset in found[number] if at == partition]
+            offsets = [offset for at, offset in positions[number] if at == partition]
             assert offsets == sorted(offsets)
 
 
@@ -431,9 +433,9 @@ def test_a_full_buffer_waits_and_then_refuses(store: Store, refusals: Refusals) 
             producer.send(topic, b"x" * 100)
     refusals.before = None
     producer.close()
-    found = values(topic)
-    assert found == [b"x" * 100] * len(found)
-    assert len(found) in range(9, 30)
+    stored = values(topic)
+    assert stored == [b"x" * 100] * len(stored)
+    assert len(stored) in range(9, 30)
 
 
 def test_full_buffer_resumes_when_memory_is_available(store: Store, refusals: Refusals) -> None:
@@ -491,10 +493,10 @@ def test_unreported_failures_raise_once_at_close(store: Store) -> None:
 def test_reported_failures_do_not_raise_again(store: Store) -> None:
     topic = store.topic("gone")
     with store.producer(linger_ms=AN_HOUR) as producer:
-        one = producer.send(topic, b"1")
+        delivery = producer.send(topic, b"1")
         store.delete_topic("gone")
         many = producer.send_many(topic, [b"2", b"3"])
-        assert isinstance(one.exception(PATIENCE), UnknownTopicError)
+        assert isinstance(delivery.exception(PATIENCE), UnknownTopicError)
         with pytest.raises(UnknownTopicError):
             many.result(PATIENCE)
 

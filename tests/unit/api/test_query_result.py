@@ -1,4 +1,4 @@
-"""Rows of a query."""
+"""The rows of a query result are tuples with named columns."""
 
 import pickle
 

@@ -137,7 +137,9 @@ def test_timeout_ends_the_loop(store: Store, jobs: Topic[bytes, int]) -> None:
 def test_follows_and_is_woken(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         seen: list[int] = []
-        thread = threading.Thread(target=lambda: seen.extend(one.value for one in group.records(None, max_records=12)))
+        thread = threading.Thread(
+            target=lambda: seen.extend(record.value for record in group.records(None, max_records=12))
+        )
         thread.start()
         while len(seen) < 10 and lag(group) > 0:
             pass
@@ -151,7 +153,7 @@ def test_follows_and_is_woken(store: Store, jobs: Topic[bytes, int]) -> None:
 def test_stop_ends_a_waiting_loop_and_accepts_the_in_flight_record(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         seen: list[int] = []
-        thread = threading.Thread(target=lambda: seen.extend(one.value for one in group))
+        thread = threading.Thread(target=lambda: seen.extend(record.value for record in group))
         thread.start()
         while lag(group):
             pass
@@ -187,12 +189,12 @@ def test_poll_accepts_the_one_before_and_leaving_releases_the_last(store: Store,
 
 def test_acquisition_size_targets_a_tenth_of_a_second_of_work(manual_clock: ManualClock) -> None:
     pace = AcquisitionSizer()
-    wanted = []
+    fetch_sizes = []
     for seconds in (0.001, 0.001, 0.001, 0.07, 1.0, 10.0, 0.001):
-        wanted.append(pace.next())
-        pace.begin(wanted[-1])
+        fetch_sizes.append(pace.next())
+        pace.begin(fetch_sizes[-1])
         manual_clock.jump(seconds)
-    assert [*wanted, pace.next()] == [1, 2, 4, 8, 8, 1, 1, 2]
+    assert [*fetch_sizes, pace.next()] == [1, 2, 4, 8, 8, 1, 1, 2]
     pace.begin(1)  # not all that was wanted: there was no more
     assert pace.next() == 2
 
@@ -288,7 +290,7 @@ def test_released_with_a_delay_comes_after_it(store: Store, jobs: Topic[bytes, i
         manual_clock.jump(3599)
         assert group.poll(timeout=0) == []
         manual_clock.jump(2)
-        assert [(one.value, one.delivery_count) for one in group.poll(timeout=0)] == [(3, 2)]
+        assert [(redelivered.value, redelivered.delivery_count) for redelivered in group.poll(timeout=0)] == [(3, 2)]
 
 
 def test_waiting_ends_with_the_delay(store: Store, jobs: Topic[bytes, int]) -> None:
@@ -307,7 +309,9 @@ def test_released_by_one_wakes_another(store: Store) -> None:
     with store.share_group("g", [topic]) as group, store.share_group("g", [topic]) as other:
         [record] = group.poll(max_records=1)
         seen: list[int] = []
-        thread = threading.Thread(target=lambda: seen.extend(one.delivery_count for one in other.poll(timeout=60)))
+        thread = threading.Thread(
+            target=lambda: seen.extend(redelivered.delivery_count for redelivered in other.poll(timeout=60))
+        )
         thread.start()
         group.release(record)
         thread.join(60)
@@ -429,7 +433,9 @@ def test_threads_acknowledge_what_one_polled(store: Store) -> None:
     with store.share_group("g", [topic]) as group:
         records = group.poll(max_records=400)
         threads = [
-            threading.Thread(target=lambda some: [group.accept(one) for one in some], args=(records[number::4],))
+            threading.Thread(
+                target=lambda portion: [group.accept(record) for record in portion], args=(records[number::4],)
+            )
             for number in range(4)
         ]
         for thread in threads:

@@ -1,4 +1,4 @@
-"""Store and connect: what a store has, who shares it, and what closing it ends. In each layout."""
+"""`Store` and `connect`, in each storage layout: a store's contents, shared handles, and the effects of closing."""
 
 import contextlib
 import gc
@@ -205,10 +205,10 @@ def test_two_names_of_a_path_share_the_engine(open_store: OpenStore, tmp_path: P
 
 
 def test_memory_stores_are_independent(open_store: OpenStore) -> None:
-    one, two = open_store(":memory:"), open_store(":memory:")
-    one.topic("t")
-    assert two.topics() == []
-    assert one.path != two.path
+    first, second = open_store(":memory:"), open_store(":memory:")
+    first.topic("t")
+    assert second.topics() == []
+    assert first.path != second.path
 
 
 def test_memory_store_is_deleted_on_close() -> None:
@@ -231,10 +231,10 @@ def test_threads_may_share_a_store(store: Store) -> None:
         thread.start()
     for thread in threads:
         thread.join()
-    found = list(store.topic("t").read())
-    assert [record.offset for record in found] == list(range(150))
+    records = list(store.topic("t").read())
+    assert [record.offset for record in records] == list(range(150))
     for number in range(6):
-        mine = [record.value for record in found if record.value.startswith(b"%d " % number)]
+        mine = [record.value for record in records if record.value.startswith(b"%d " % number)]
         assert mine == [b"%d %d" % (number, count) for count in range(25)]
 
 
@@ -276,9 +276,9 @@ def test_several_topics_are_read_together_each_in_its_order(store: Store) -> Non
         [Order(number, 1.0) for number in range(60)], keys=[b"%d" % (number % 7) for number in range(60)]
     )
     names.append_many([f"n{number}" for number in range(40)])
-    found = list(store.read([orders, "names"]))
-    assert [record.value for record in found if record.topic == "names"] == [b"n%d" % number for number in range(40)]
-    mine = [record for record in found if record.topic == "orders"]
+    records = list(store.read([orders, "names"]))
+    assert [record.value for record in records if record.topic == "names"] == [b"n%d" % number for number in range(40)]
+    mine = [record for record in records if record.topic == "orders"]
     assert sorted(record.value.id for record in mine) == list(range(60))
     for partition in range(3):
         offsets = [record.offset for record in mine if record.partition == partition]
@@ -286,15 +286,15 @@ def test_several_topics_are_read_together_each_in_its_order(store: Store) -> Non
 
 
 def test_reading_several_topics_takes_start_and_until(store: Store) -> None:
-    one, two = store.topic("one"), store.topic("two")
-    for topic in (one, two):
+    first_topic, second_topic = store.topic("one"), store.topic("two")
+    for topic in (first_topic, second_topic):
         topic.append_many([b"0", b"1", b"2", b"3"])
-    found = store.read([one, two], start={0: 1}, until={0: 3})
-    assert sorted((record.topic, record.value) for record in found) == [
+    records = store.read([first_topic, second_topic], start={0: 1}, until={0: 3})
+    assert sorted((record.topic, record.value) for record in records) == [
         ("one", b"1"), ("one", b"2"), ("two", b"1"), ("two", b"2"),
     ]  # fmt: skip
-    following = store.read([one, two], start="latest", until=None)
-    two.append(b"new")
+    following = store.read([first_topic, second_topic], start="latest", until=None)
+    second_topic.append(b"new")
     assert next(following).value == b"new"
 
 

@@ -27,7 +27,7 @@ def test_a_group_has_the_metadata_of_its_offsets() -> None:
         first = TopicPartition("t", 0)
         with store.transaction() as transaction:
             transaction.send_offsets({first: 0}, GroupMetadata("g"), metadata={first: "state"})
-        assert [one.metadata for one in store.admin.groups("g")[0].partitions] == ["state", ""]
+        assert [partition.metadata for partition in store.admin.groups("g")[0].partitions] == ["state", ""]
 
 
 def test_ping_fails_once_the_store_was_moved(tmp_path: Path) -> None:

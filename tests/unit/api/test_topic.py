@@ -1,4 +1,4 @@
-"""Topic: getting or creating it, appending, what becomes of handles when it is altered or deleted. In each layout."""
+"""`Topic`, in each storage layout: creation, appends, and existing handles after the topic is altered or deleted."""
 
 import random
 import threading
@@ -138,17 +138,17 @@ def test_a_hundred_thousand_partitions_are_one_entry(store: Store) -> None:
 
 
 def test_two_threads_that_create_a_topic_get_the_same_one(store: Store) -> None:
-    found: list[int] = []
+    offsets: list[int] = []
 
     def create() -> None:
-        found.append(store.topic("t", partitions=4).append(b"v", partition=3).offset)
+        offsets.append(store.topic("t", partitions=4).append(b"v", partition=3).offset)
 
     threads = [threading.Thread(target=create) for _ in range(8)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert sorted(found) == list(range(8))
+    assert sorted(offsets) == list(range(8))
 
 
 # Appending
@@ -162,8 +162,8 @@ def test_append_returns_record_metadata(store: Store) -> None:
     assert (first.topic, first.partition, first.offset) == ("t", 1, 0)
     assert before <= first.timestamp_ms <= clock.now_ms()
     assert second == ("t", 1, 1, 7)
-    (found, _) = topic.read()
-    assert found == ("t", 1, 0, first.timestamp_ms, b"k", b"v", (("h", b"1"),))
+    (record, _) = topic.read()
+    assert record == ("t", 1, 0, first.timestamp_ms, b"k", b"v", (("h", b"1"),))
     assert topic.end_offsets() == {0: 0, 1: 2}
 
 
@@ -201,8 +201,8 @@ def test_order_holds_per_partition_and_per_key_however_records_come(store: Store
         places[record.key].add(record.partition)
         offsets[record.partition].append(record.offset)
     assert by_key == sent
-    assert {key: len(some) for key, some in places.items()} == dict.fromkeys(sent, 1)
-    assert all(found == list(range(len(found))) for found in offsets.values())
+    assert {key: len(partitions) for key, partitions in places.items()} == dict.fromkeys(sent, 1)
+    assert all(in_partition == list(range(len(in_partition))) for in_partition in offsets.values())
 
 
 def test_append_many_gives_each_partition_its_range(store: Store) -> None:
@@ -211,7 +211,7 @@ def test_append_many_gives_each_partition_its_range(store: Store) -> None:
     assert topic.append_many([b"a", b"b"], partition=1) == {1: range(1, 3)}
     ranges = topic.append_many([b"%d" % n for n in range(30)], keys=[b"%d" % n for n in range(30)])
     assert sum(map(len, ranges.values())) == 30
-    assert {number: found.stop for number, found in ranges.items()} == {
+    assert {number: offsets.stop for number, offsets in ranges.items()} == {
         number: end for number, end in topic.end_offsets().items() if number in ranges
     }
 

@@ -1,4 +1,4 @@
-"""Transactions: all of it or nothing, deliveries, groups that rewind, fencing."""
+"""Transactions: atomicity, deliveries, rewinding of consumer groups, and fencing."""
 # ruff: noqa: PT012, SIM117  (it is the end of a block that raises, and the block belongs to the test)
 
 import threading
@@ -146,7 +146,7 @@ def test_producer_sequences_continue_across_transactions(store: Store) -> None:
             with pytest.raises(ZeroDivisionError), producer.transaction() as tx:
                 tx.send(topic, b"never")
                 raise ZeroDivisionError
-    assert values(store) == [one for number in range(8) for one in (b"%d" % number, b"t%d" % number)]
+    assert values(store) == [value for number in range(8) for value in (b"%d" % number, b"t%d" % number)]
 
 
 def test_headers_keys_nulls_and_timestamps_arrive(store: Store) -> None:
@@ -319,10 +319,10 @@ def test_at_every_step_of_its_commit_an_interrupt_leaves_all_or_nothing(open_sto
         finally:
             fault.__exit__(None, None, None)
         store.flush()
-        found = values(store, "a"), values(store, "b")
-        assert found in (([], []), ([b"x"], [b"y"]))
-        assert [delivery.exception() is None for delivery in deliveries] == [bool(found[0])] * 2
-        outcomes[bool(found[0])] += 1
+        stored = values(store, "a"), values(store, "b")
+        assert stored in (([], []), ([b"x"], [b"y"]))
+        assert [delivery.exception() is None for delivery in deliveries] == [bool(stored[0])] * 2
+        outcomes[bool(stored[0])] += 1
         if len(fault.fault_points) < step:
             break
     assert outcomes[True] >= 2
@@ -462,8 +462,8 @@ def test_several_records_in_one_transaction_come_again_after_an_abort(store: Sto
     def take(group: Any) -> list[bytes]:
         if how == "records":
             return [record.value for record in group.records(until="end", max_records=4)]
-        found = group.poll(max_records=4) if how == "poll" else next(group.batches())
-        return [record.value for record in found]
+        records = group.poll(max_records=4) if how == "poll" else next(group.batches())
+        return [record.value for record in records]
 
     with store.consumer_group("g", source, **MANUAL) as group:
         with store.transaction(group) as tx:
@@ -530,10 +530,10 @@ def test_member_without_partitions_accepts_an_assignment_during_a_transaction(st
             with store.transaction(second) as tx:
                 assert second.assignment == []
                 background.after(0.2, lambda: first.poll(timeout=0))  # the clock moves only once `second` waits
-                found = [record.value for record in second.records(until=until, max_records=3, timeout=60)]
-                assert len(found) == 3
-                tx.send_many("out", found)
-            assert values(store, "out") == found
+                received = [record.value for record in second.records(until=until, max_records=3, timeout=60)]
+                assert len(received) == 3
+                tx.send_many("out", received)
+            assert values(store, "out") == received
             assert list(second.committed().values()) == [3]
 
 

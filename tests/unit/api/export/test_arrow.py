@@ -1,4 +1,4 @@
-"""Topics as Arrow: which columns there are, and what is in them when records do not fit."""
+"""Exporting a topic to Arrow: the columns, and their contents when records do not match the schema."""
 
 import datetime as dt
 import itertools
@@ -119,8 +119,8 @@ def test_columns_hold_records_that_the_sample_misses(store: kafkalite.Store) -> 
     raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
     raw.append_many([b'{"id": "x", "late": 1}', b"{broken", None, b"5", b'{"id": 99999999999999999999}'])
     raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
-    found = rows(raw, start=600, until=605)
-    assert [(row["id"], row["late"], row["_error"] is not None) for row in found] == [
+    exported = rows(raw, start=600, until=605)
+    assert [(row["id"], row["late"], row["_error"] is not None) for row in exported] == [
         ("x", 1, False), (None, None, True), (None, None, False), (None, None, True), ("9" * 20, None, False),
     ]  # fmt: skip
 

@@ -147,7 +147,10 @@ def test_due_records_with_any_timestamps_form_valid_batches(store: Store, manual
         for stamp in stamps:
             transaction.send_many(topic, [b"x"], timestamps_ms=[stamp], delay=1, validate=False)
     manual_clock.advance(2)
-    assert [list(batch.timestamps_ms) for batch in topic.batches()] == [*([one] for one in stamps[:4]), stamps[4:]]
+    assert [list(batch.timestamps_ms) for batch in topic.batches()] == [
+        *([timestamp] for timestamp in stamps[:4]),
+        stamps[4:],
+    ]
 
 
 def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: ManualClock) -> None:
@@ -228,13 +231,13 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
             assert keyed.cancel(ids[number]) == is_waiting
             if is_waiting:
                 del due[number]
-        assert sorted(record.value for record in keyed.read()) == [one for one in due if due[one] <= now_ms]
-        assert {one.value: one.deliver_at_ms for one in keyed.scheduled()} == {
-            one: time_ms for one, time_ms in due.items() if time_ms > now_ms
+        assert sorted(record.value for record in keyed.read()) == [value for value in due if due[value] <= now_ms]
+        assert {record.value: record.deliver_at_ms for record in keyed.scheduled()} == {
+            value: time_ms for value, time_ms in due.items() if time_ms > now_ms
         }
         partitions = KeyPartitions(keyed.partition_count)
-        assert all(one.partition == partitions[one.key or b""] for one in store.topic("keyed").read())
-        expected = {one for one, time_ms in retry_at.items() if time_ms <= now_ms}
+        assert all(record.partition == partitions[record.key or b""] for record in store.topic("keyed").read())
+        expected = {value for value, time_ms in retry_at.items() if time_ms <= now_ms}
         with store.share_group("g", store.topic("jobs", value=int), max_delivery_count=100) as group:
             for job in group.records(until="end", timeout=0):
                 expected.remove(job.value)

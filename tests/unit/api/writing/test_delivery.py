@@ -1,4 +1,4 @@
-"""Delivery: the outcome of a send, waiting for it, and callbacks. In each layout."""
+"""`Delivery`, in each storage layout: the outcome of a send, waiting for it, and callbacks."""
 
 import logging
 import threading
@@ -44,12 +44,12 @@ def test_send_many_gives_offsets_by_partition_from_its_first_record_to_its_last(
 def test_a_failure_is_the_exception_and_what_result_raises(store: Store) -> None:
     topic = store.topic("gone")
     with store.producer(linger_ms=AN_HOUR) as producer:
-        one, other = producer.send(topic, b"v"), producer.send(topic, b"w")
+        first, other = producer.send(topic, b"v"), producer.send(topic, b"w")
         store.delete_topic("gone")
-        error = one.exception(PATIENCE)
+        error = first.exception(PATIENCE)
         assert isinstance(error, UnknownTopicError)
         assert other.done()
-        for delivery in (one, other):
+        for delivery in (first, other):
             with pytest.raises(UnknownTopicError, match="'gone'"):
                 delivery.result()
 
@@ -88,15 +88,15 @@ def test_callbacks_are_called_once_with_their_delivery_in_the_order_they_came(st
     topic = store.topic("t")
     called: list[tuple[str, Delivery[Any]]] = []
     with store.producer(linger_ms=AN_HOUR) as producer:
-        one, two = producer.send(topic, b"1"), producer.send(topic, b"2")
-        for name, delivery in (("a", one), ("b", two), ("c", one)):
-            delivery.add_done_callback(lambda found, name=name: called.append((name, found)))
+        first, second = producer.send(topic, b"1"), producer.send(topic, b"2")
+        for name, delivery in (("a", first), ("b", second), ("c", first)):
+            delivery.add_done_callback(lambda done, name=name: called.append((name, done)))
         assert called == []
         producer.flush()
-        assert called == [("a", one), ("b", two), ("c", one)]
-        one.add_done_callback(lambda found: called.append(("late", found)))
+        assert called == [("a", first), ("b", second), ("c", first)]
+        first.add_done_callback(lambda done: called.append(("late", done)))
         producer.flush()
-        assert called[-1] == ("late", one)
+        assert called[-1] == ("late", first)
 
 
 def test_a_callback_sees_a_delivery_that_is_done(store: Store, manual_clock: ManualClock) -> None:
@@ -162,13 +162,13 @@ def test_a_callback_may_send_and_flush_in_turn(store: Store) -> None:
 
 def test_a_failure_calls_back_too(store: Store) -> None:
     topic = store.topic("gone")
-    found: list[BaseException | None] = []
+    errors: list[BaseException | None] = []
     with store.producer(linger_ms=AN_HOUR) as producer:
-        producer.send(topic, b"v").add_done_callback(lambda delivery: found.append(delivery.exception(0)))
+        producer.send(topic, b"v").add_done_callback(lambda delivery: errors.append(delivery.exception(0)))
         store.delete_topic("gone")
-        producer.send_many(topic, [b"w"]).add_done_callback(lambda delivery: found.append(delivery.exception(0)))
+        producer.send_many(topic, [b"w"]).add_done_callback(lambda delivery: errors.append(delivery.exception(0)))
         producer.flush()
-    assert [type(error) for error in found] == [UnknownTopicError] * 2
+    assert [type(error) for error in errors] == [UnknownTopicError] * 2
 
 
 @pytest.mark.parametrize("acks", [0, "0"])
@@ -204,15 +204,15 @@ def test_nonzero_acks_behave_like_acks_all(store: Store, acks: Any) -> None:
 
 def test_many_threads_may_wait_for_one_batch(store: Store) -> None:
     topic = store.topic("t")
-    found: list[int] = []
+    offsets: list[int] = []
     with store.producer(linger_ms=AN_HOUR) as producer:
         deliveries = [producer.send(topic, b"v") for _ in range(8)]
         threads = [
-            threading.Thread(target=lambda delivery=delivery: found.append(delivery.result(PATIENCE).offset))
+            threading.Thread(target=lambda delivery=delivery: offsets.append(delivery.result(PATIENCE).offset))
             for delivery in deliveries
         ]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-    assert sorted(found) == list(range(8))
+    assert sorted(offsets) == list(range(8))
