@@ -174,8 +174,8 @@ def test_null_and_empty_values_differ(store: Store, put: Way) -> None:
     topic = store.topic("t")
     for key, value in [(None, None), (b"", b""), (b"", None), (None, b"")]:
         put(store, topic, value, key=key)
-    found = [(record.key, record.value) for record in topic.read()]
-    assert found == [(None, None), (b"", b""), (b"", None), (None, b"")]
+    pairs = [(record.key, record.value) for record in topic.read()]
+    assert pairs == [(None, None), (b"", b""), (b"", None), (None, b"")]
 
 
 @each_way
@@ -189,8 +189,8 @@ def test_only_the_default_and_optional_carry_a_null_value(store: Store, put: Way
         put(store, topic, None)
     assert topic.end_offsets() == {0: 0}
     put(store, store.topic("t", key=spec, value=optional(spec)), None, key=None)
-    found = only(store.topic("t", key=spec, value=optional(spec)).read())
-    assert (found.key, found.value) == (None, None)
+    record = only(store.topic("t", key=spec, value=optional(spec)).read())
+    assert (record.key, record.value) == (None, None)
 
 
 # Types
@@ -214,8 +214,8 @@ def test_buffers_are_converted_to_bytes(store: Store, put: Way) -> None:
     changing = bytearray(b"v")
     put(store, topic, changing, key=memoryview(b"key")[1:])
     changing[0] = 0
-    found = only(topic.read())
-    assert (found.key, found.value, type(found.key), type(found.value)) == (b"ey", b"v", bytes, bytes)
+    record = only(topic.read())
+    assert (record.key, record.value, type(record.key), type(record.value)) == (b"ey", b"v", bytes, bytes)
 
 
 # Timestamps
@@ -257,10 +257,10 @@ def test_timestamp_defaults_to_now(store: Store, put: Way) -> None:
     topic = store.topic("t")
     before = clock.now_ms()
     put(store, topic, b"v")
-    found = only(topic.read())
-    assert before <= found.timestamp_ms <= clock.now_ms()
-    assert found.timestamp.tzinfo is UTC
-    assert abs(found.timestamp.timestamp() * 1000 - found.timestamp_ms) < 1
+    record = only(topic.read())
+    assert before <= record.timestamp_ms <= clock.now_ms()
+    assert record.timestamp.tzinfo is UTC
+    assert abs(record.timestamp.timestamp() * 1000 - record.timestamp_ms) < 1
 
 
 @each_way

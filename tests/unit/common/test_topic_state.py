@@ -1,4 +1,4 @@
-"""The single state of a topic in a process."""
+"""A process keeps a single state object for each topic."""
 
 from kafkalite.common.topic_state import TopicState, TopicStates
 
