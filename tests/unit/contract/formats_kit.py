@@ -1,4 +1,4 @@
-"""Every way to write a record."""
+"""Helpers that write a record through each of the APIs that can write one."""
 
 from collections.abc import Callable
 from typing import Any

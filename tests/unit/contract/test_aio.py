@@ -1,4 +1,4 @@
-"""What only asyncio has: concurrent tasks, and cancellation."""
+"""Behavior that is specific to asyncio: concurrent tasks, and cancellation."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""What a user of confluent-kafka, kafka-python or sqlite3 writes first either works, or says what to write instead."""
+"""Calls that are habitual in confluent-kafka, kafka-python or sqlite3 either work, or name the alternative."""
 
 import re
 from typing import Any

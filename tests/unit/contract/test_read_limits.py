@@ -1,4 +1,4 @@
-"""The member of a pool's worker limits its records in bytes, and still delivers each of them once."""
+"""A pool worker's group member limits the bytes that it reads, and still delivers each record once."""
 
 import gc
 import random

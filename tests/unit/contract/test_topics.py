@@ -1,4 +1,4 @@
-"""Topics: created, found, compared, altered, deleted."""
+"""Creating, looking up, comparing, altering and deleting topics."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,4 +1,4 @@
-"""Transactions: records and a group's offsets together, or nothing."""
+"""A transaction commits its records and a group's offsets atomically."""
 
 from unittest.mock import Mock
 
