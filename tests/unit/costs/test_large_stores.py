@@ -37,15 +37,17 @@ def assert_all_flat(measure: Measure, store: Store, user: Store, operations: Map
 
     def check(name: str) -> None:
         costs = []
-        while len(costs) < MAX_TRIES and all(one.lines > small[name].lines + SLACK for one in costs):
+        while len(costs) < MAX_TRIES and all(measured.lines > small[name].lines + SLACK for measured in costs):
             costs.append(cost(name))
-        assert_flat(small[name], min(costs, key=lambda one: one.lines), slack=SLACK)
+        assert_flat(small[name], min(costs, key=lambda measured: measured.lines), slack=SLACK)
 
     large_store.prepare(store)
     for fill in FILLERS.values():
         fill(store, 4)
     # The median, because a first call may take another path, and a client may need one fetch less than usual.
-    small = {name: sorted((cost(name) for _ in range(5)), key=lambda one: one.lines)[2] for name in operations}
+    small = {
+        name: sorted((cost(name) for _ in range(5)), key=lambda measured: measured.lines)[2] for name in operations
+    }
     for fill in FILLERS.values():
         fill(store, MORE)
     check_each(operations, check)
@@ -62,7 +64,7 @@ def test_embedded_operations(open_store: OpenStore, tmp_path: Path) -> None:
 @pytest.mark.real_time
 def test_remote_operations(open_store: OpenStore) -> None:
     """Except for a change of ACLs, after which the server reads them all."""
-    operations = {name: one for name, one in OPERATIONS.items() if name != "change ACLs"}
+    operations = {name: operation for name, operation in OPERATIONS.items() if name != "change ACLs"}
     with metered() as measure:
         store = open_store(":memory:", durability="none")
         with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as remote:

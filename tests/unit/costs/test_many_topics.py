@@ -1,4 +1,4 @@
-"""A question about one topic or group does not scan the catalog, which may have 100,000 topics."""
+"""A request about one topic or group does not scan the catalog, which may have 100,000 topics."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -25,8 +25,8 @@ def test_one_topic_and_one_group_are_described_without_a_scan(
         assert len(group.poll(timeout=0)) == len(queue.poll(timeout=0)) == 1
         with monkeypatch.context() as patch:
             patch.setattr(index, "rows", recorded)
-            assert [one.records for one in store.admin.partition_stats("t")] == [0, 1]
-            assert [len(one.members[0].partitions) for one in store.admin.groups("readers", "workers")] == [2, 2]
+            assert [stats.records for stats in store.admin.partition_stats("t")] == [0, 1]
+            assert [len(info.members[0].partitions) for info in store.admin.groups("readers", "workers")] == [2, 2]
             assert index.TOPICS not in scanned
             store.admin.partition_stats()
             assert index.TOPICS in scanned
@@ -36,7 +36,7 @@ def test_partition_stats_follow_the_catalog_whether_or_not_topics_are_named(open
     store = open_store(":memory:")
 
     def ends(*names: str) -> list[tuple[str, int]]:
-        return [(one.topic, one.end_offset) for one in store.admin.partition_stats(*names)]
+        return [(stats.topic, stats.end_offset) for stats in store.admin.partition_stats(*names)]
 
     store.topic("b").append(b"x")
     store.topic("a")

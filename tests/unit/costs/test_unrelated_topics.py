@@ -45,9 +45,9 @@ MORE: Final = 60
 
 @pytest.fixture
 def store(open_store: OpenStore) -> Store:
-    found: Store = open_store(":memory:", durability="none")
-    large_store.prepare(found)
-    return found
+    prepared: Store = open_store(":memory:", durability="none")
+    large_store.prepare(prepared)
+    return prepared
 
 
 def assert_unaffected(operation: Callable[[], object], grow: Callable[[], object]) -> None:
@@ -60,7 +60,7 @@ def assert_unaffected(operation: Callable[[], object], grow: Callable[[], object
 
 def instances(kind: type) -> int:
     gc.collect()
-    return sum(type(one) is kind for one in gc.get_objects())
+    return sum(type(instance) is kind for instance in gc.get_objects())
 
 
 @pytest.mark.parametrize("subscription", ["mails", re.compile(r"mail.*")], ids=["name", "pattern"])
@@ -85,7 +85,7 @@ def test_a_pattern_follows_topics_that_are_deleted_and_created_again(store: Stor
             change()
             group.poll(timeout=1)
             group.poll(timeout=1)
-            assert [one.topic for one in group.assignment] == expected
+            assert [partition.topic for partition in group.assignment] == expected
 
 
 def test_describing_a_group_does_not_check_the_members_of_others(store: Store) -> None:
@@ -103,8 +103,8 @@ def test_deleting_a_topic_removes_only_its_offsets(store: Store) -> None:
     for group_id in ("g", "gg"):
         store.admin.alter_offsets(group_id, {TopicPartition(store.topic(name).name, 0): 0 for name in names})
     store.delete_topic("a")
-    found = engine_of(store).read(lambda snapshot: [snapshot.groups_with_offsets(name) for name in names])
-    assert found == [[], ["g", "gg"], ["g", "gg"]]
+    group_ids = engine_of(store).read(lambda snapshot: [snapshot.groups_with_offsets(name) for name in names])
+    assert group_ids == [[], ["g", "gg"], ["g", "gg"]]
 
 
 def test_a_delivery_does_not_visit_other_topics(store: Store, manual_clock: ManualClock) -> None:
@@ -163,7 +163,7 @@ def test_unused_topics_and_claims_are_forgotten(tmp_path: Path, monkeypatch: pyt
             for name in names:
                 producer.send(name, value)
         producer.flush()
-        assert {tuple(one.value for one in store.read([name])) for name in names} == {(b"first", b"second")}
+        assert {tuple(record.value for record in store.read([name])) for name in names} == {(b"first", b"second")}
         large_store.add_transactional_ids(store, 10)
         assert instances(TopicState) - before[0] < 12
         assert instances(TransactionalIdClaim) - before[1] <= 2
@@ -195,10 +195,11 @@ def test_a_clients_pattern_is_matched_against_new_topics_only(store: Store, monk
 def test_pages_of_all_topics_continue_across_reads(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(describe_topic_partitions, "NAMES_PER_READ", 1)
     with kafkalite.serve(store, port=0) as server, WireClient(server.host, server.port) as client:
-        pages, cursor = [], None
+        pages = []
+        cursor = None
         for _ in range(2):
             request = DescribeTopicPartitionsRequest(topics=[], response_partition_limit=2, cursor=cursor)
             response = client.call(DESCRIBE_TOPIC_PARTITIONS, request)
-            pages.append([one.name for one in response.topics])
+            pages.append([topic.name for topic in response.topics])
             cursor = response.next_cursor
     assert (pages, cursor) == ([["events", "mails"], ["other"]], None)
