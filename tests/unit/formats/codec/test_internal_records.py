@@ -341,8 +341,8 @@ def test_the_fast_encoder_of_commits_writes_an_offset_of_a_topic_without_an_id()
 @given(st.integers(0, 99))
 def test_the_offset_of_a_commit_is_read_as_the_schema_reads_it(seed: int) -> None:
     record = record_of(OffsetCommit, seed)
-    for one in (record, replace(record, metadata=""), replace(record, metadata="", topic_id=NO_TOPIC_ID)):
-        assert OffsetCommits(one.group_id).offset(one.key(), one.value()) == (one.offset, one.topic_id)
+    for commit in (record, replace(record, metadata=""), replace(record, metadata="", topic_id=NO_TOPIC_ID)):
+        assert OffsetCommits(commit.group_id).offset(commit.key(), commit.value()) == (commit.offset, commit.topic_id)
 
 
 def test_the_offset_of_a_commit_of_another_version() -> None:
@@ -357,7 +357,8 @@ def test_the_offset_of_a_commit_of_another_version() -> None:
 @pytest.mark.parametrize("log_id", [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE])
 @pytest.mark.parametrize("kind", [-1, 9, 17, 23, 32_767])
 def test_unknown_kind_is_preserved(log_id: int, kind: int) -> None:
-    key, value = struct.pack(">h", kind) + b"whatever", b""
+    key = struct.pack(">h", kind) + b"whatever"
+    value = b""
     assert decode(log_id, key, value) == Unknown(log_id, key, value)
 
 
@@ -435,9 +436,9 @@ def test_random_bytes_are_a_record_unknown_or_corrupt(
 ) -> None:
     log_id, kind = which
     bad = b"" if is_cut else struct.pack(">h", version)
-    found = answers(log_id, struct.pack(">h", kind) + key, bad + value)
-    if isinstance(found, InternalRecord) and kind > 0:
-        assert found.key() == struct.pack(">h", kind) + key
+    decoded = answers(log_id, struct.pack(">h", kind) + key, bad + value)
+    if isinstance(decoded, InternalRecord) and kind > 0:
+        assert decoded.key() == struct.pack(">h", kind) + key
 
 
 COUNTS = {
@@ -481,8 +482,8 @@ def test_a_string_longer_than_kafka_reads_is_corrupt() -> None:
     head = bytes.fromhex("0004 000000000000002a ffffffff")
     for size, length in [(MAX_STRING_SIZE, "808002"), (MAX_STRING_SIZE + 1, "818002")]:
         value = head + bytes.fromhex(length) + b"m" * size + bytes.fromhex("0000013bf5fb8600 00")
-        found = answers(CONSUMER_OFFSETS, OFFSET.key(), value)
-        assert found == (replace(OFFSET, metadata="m" * size) if size == MAX_STRING_SIZE else None)
+        decoded = answers(CONSUMER_OFFSETS, OFFSET.key(), value)
+        assert decoded == (replace(OFFSET, metadata="m" * size) if size == MAX_STRING_SIZE else None)
 
 
 def test_a_topic_that_comes_twice_in_an_assignment_is_corrupt() -> None:
@@ -556,10 +557,10 @@ def test_a_prefix_holds_the_keys_of_its_kind_and_group_and_no_others() -> None:
             ConsumerGroupMemberMetadata(group_id=group, member_id="a"),
             OffsetCommit(group_id=group, topic="b", partition=0, offset=1, commit_timestamp_ms=NOON),
         ]
-    for wanted in records:
-        prefix = group_prefix(type(wanted), wanted.group_id)  # type: ignore[attr-defined]
+    for target in records:
+        prefix = group_prefix(type(target), target.group_id)  # type: ignore[attr-defined]
         for record in records:
-            is_of_it = type(record) is type(wanted) and record.group_id == wanted.group_id  # type: ignore[attr-defined]
+            is_of_it = type(record) is type(target) and record.group_id == target.group_id  # type: ignore[attr-defined]
             assert record.key().startswith(prefix) is is_of_it
 
 

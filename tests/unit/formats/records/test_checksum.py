@@ -1,4 +1,4 @@
-"""The two checksums: known values, and the extra that one of them needs."""
+"""The XXH3 and CRC-32C checksums: known values, and the `wire` extra that CRC-32C requires."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Conversion: a Kafka client sees of a native batch what an embedded reader sees."""
+"""After a native batch is converted, a Kafka client sees the same records as an embedded reader."""
 
 import pytest
 from hypothesis import given

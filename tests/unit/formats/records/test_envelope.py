@@ -1,4 +1,4 @@
-"""The envelope: Kafka's 61 bytes, and what a checksum notices."""
+"""The envelope, which is Kafka's 61-byte record batch header, and the corruption that its checksum detects."""
 
 from importlib.util import find_spec
 from struct import pack_into
@@ -142,7 +142,7 @@ def test_invalid_client_batch_is_rejected_with_the_reason(changed: dict[str, int
 @needs_crc32c
 @pytest.mark.parametrize("attributes", [LOG_APPEND_TIME, DELETE_HORIZON, NO_TIMESTAMPS, NEXT_EPOCH])
 def test_a_client_cannot_set_the_attributes_of_the_store(attributes: int) -> None:
-    claimed, plain = (seal(bytes(20), 2, 0, 0, one, magic=MAGIC_V2) for one in (attributes, 0))
+    claimed, plain = (seal(bytes(20), 2, 0, 0, bits, magic=MAGIC_V2) for bits in (attributes, 0))
     assert from_client(whole(claimed)) == plain
 
 

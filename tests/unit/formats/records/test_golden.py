@@ -1,7 +1,7 @@
-"""Format version 1, pinned: every kind of batch that a store may have to read, bytes beside their meaning.
+"""Golden files for format version 1, with every kind of record batch that a store may have to read.
 
-`golden/<case>.hex` are the bytes, `golden/<case>.json` what they say (bytes as Python writes them). Both are
-rewritten by `REWRITE=1 pytest test_golden.py`; a change in the diff is a change of the format.
+`golden/<case>.hex` has the bytes, and `golden/<case>.json` their decoded contents, with bytes in Python's notation.
+`REWRITE=1 pytest test_golden.py` regenerates both. Any difference in them is a change of the format.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Kafka's v2 records: byte for byte what Kafka's clients write, and every malformed one refused."""
+"""Kafka's v2 record format: the bytes match those of Kafka's clients, and malformed records are rejected."""
 
 import random
 

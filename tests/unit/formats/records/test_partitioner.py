@@ -1,4 +1,4 @@
-"""Partitions of keys: Kafka's own test vectors, and a cache that stays small."""
+"""Partitioning by key: Kafka's own test vectors, and the size limit of the cache."""
 
 import pytest
 from hypothesis import given, settings

@@ -1,4 +1,4 @@
-"""The C module agrees with the Python version of the check. `tests/integration` repeats this under AddressSanitizer."""
+"""The C and Python validations of v2 batches agree. `tests/integration` repeats this under AddressSanitizer."""
 
 import pytest
 

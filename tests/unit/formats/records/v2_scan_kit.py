@@ -55,7 +55,8 @@ def outcome(check: Callable[..., Any], data: Any, count: int, entries: int) -> t
 
 def compare(seed: int, cases: int) -> int:
     """Return how many of the generated payloads are valid."""
-    chance, valid = random.Random(seed), 0
+    chance = random.Random(seed)
+    valid = 0
     for _ in range(cases):
         payload, count = generated(chance)
         entries = chance.choice([2, 5, 1000, 1000, 1000])

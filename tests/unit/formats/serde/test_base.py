@@ -1,4 +1,4 @@
-"""Values in error messages."""
+"""How serde error messages show a value."""
 
 import pytest
 

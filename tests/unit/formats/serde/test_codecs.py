@@ -20,7 +20,8 @@ from tests.unit.formats.serde.shapes import Box, Carrier, GiftOrder, Order, Paid
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 STRICT = m.Strict(at=NOON, unitPrice=Decimal("1.5"))
 STRICT_FIELDS = b'"at":"2026-01-01T12:00:00Z","unitPrice":"1.5"}'
-TEA, TEA_JSON = m.Item(name="tea"), b'{"name":"tea","price":null}'
+TEA = m.Item(name="tea")
+TEA_JSON = b'{"name":"tea","price":null}'
 ID = UUID("0123ABCD-89ab-4def-8123-456789abcdef")
 BAD = m.Item.model_construct(name=5)
 
@@ -105,7 +106,7 @@ def test_union_reads_the_type_field_anywhere():
 )
 def test_value_that_would_not_read_back_equal_is_refused(spec, value, words):
     serde = resolve(spec)
-    for send in (serde.serialize, lambda one: serde.serialize_many([one])):
+    for send in (serde.serialize, lambda single: serde.serialize_many([single])):
         with pytest.raises(SerializationError, match=words):
             send(value)
 

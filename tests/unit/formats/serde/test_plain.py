@@ -1,4 +1,4 @@
-"""bytes, str and int."""
+"""The serdes for `bytes`, `str` and `int`."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""From a spec to a serde: `resolve`, `resolve_key`, `optional`, users' serdes."""
+"""Resolving a spec to a serde: `resolve`, `resolve_key`, `optional`, and custom serdes."""
 
 import copy
 import json as stdlib_json

@@ -1,4 +1,4 @@
-"""JSON and MessagePack by msgspec."""
+"""The JSON and MessagePack serdes, which use msgspec."""
 
 import collections
 import itertools

@@ -1,4 +1,4 @@
-"""What validation must accept although `==` does not, what it must enforce, and how types may be spelled."""
+"""Validation: unequal values that it must accept, the constraints that it enforces, and ways to write a type."""
 
 from collections import defaultdict, deque
 from dataclasses import dataclass, make_dataclass
