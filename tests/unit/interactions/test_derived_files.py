@@ -1,4 +1,4 @@
-"""No local file that is derived from a store is more readable than that store."""
+"""A local file that is derived from a store never has broader read permissions than the store."""
 
 import os
 import stat

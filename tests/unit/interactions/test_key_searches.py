@@ -60,13 +60,13 @@ def crowded(store: Store, size: int, **settings: Any) -> str:
 
 
 def same_rows(store: Store, condition: str, **types: Any) -> list[Any]:
-    found = [
+    results = [
         [*map(tuple, store.sql(f"SELECT _partition, _offset, _key, n FROM {name} WHERE {condition} ORDER BY 1, 2",
                                topics=[store.topic(name, **types)]))]
         for name in ("indexed", "scanned")
     ]  # fmt: skip
-    assert found[0] == found[1], condition
-    return found[0]
+    assert results[0] == results[1], condition
+    return results[0]
 
 
 @pytest.mark.slow
@@ -82,10 +82,10 @@ def test_sql_finds_what_a_scan_finds(store: Store, local: Store, policy: str) ->
 
 
 def test_sql_finds_every_spelling_of_a_key(local: Store) -> None:
-    one = uuid.UUID(int=0xABC << 100)
+    identifier = uuid.UUID(int=0xABC << 100)
     for keys, condition, types in (
         ([SEVEN, bytes(8)], "_key = 7", {"key": int}),
-        ([str(one).encode(), one.hex.upper().encode()], f"_key = '{one}'", {"key": uuid.UUID}),
+        ([str(identifier).encode(), identifier.hex.upper().encode()], f"_key = '{identifier}'", {"key": uuid.UUID}),
         ([b'"a"', b' "\\u0061"'], "_key = 'a'", {"key": kafkalite.JSON}),
         ([b"a", b'\0\0\0\0\1"a"'], "_key = 'a'", {}),
     ):
@@ -148,19 +148,19 @@ def test_consume_counts_the_records_of_the_key(store: Store, local: Store) -> No
 
 
 def searched(store: Store, name: str, selection: Selection) -> list[Any]:
-    page, found = {"cursor": None, "remaining": 1}, []
+    page, records = {"cursor": None, "remaining": 1}, []
     while page["remaining"]:
         page = RecordOperations(store).search(name, selection, page["cursor"], limit=3)
-        found += page["records"]
-    return found
+        records += page["records"]
+    return records
 
 
 @pytest.mark.parametrize("start", ["newest", "oldest"])
 def test_the_console_finds_what_a_scan_finds(store: Store, local: Store, start: Any) -> None:
     twins(local)
     for key, count in (("a", 8), ("b", 4), ("7", 8), ("ff fe", 8), ('{"id":"é"}', 4), ("missing", 0)):
-        found = searched(store, "indexed", Selection(start, key=key))
-        assert (found, len(found)) == (searched(local, "scanned", Selection(start, key=key)), count)
+        indexed = searched(store, "indexed", Selection(start, key=key))
+        assert (indexed, len(indexed)) == (searched(local, "scanned", Selection(start, key=key)), count)
 
 
 @pytest.mark.slow

@@ -20,7 +20,8 @@ from tests.unit.storage.repair.repair_kit import BODY, reported
 
 pytestmark = pytest.mark.slow
 
-FIRST, SECOND = "first", "second"
+FIRST = "first"
+SECOND = "second"
 SEGMENT_BYTES = 512 * 1024
 CHECKSUM = HEADER_SIZE + 17
 """A byte of a frame that is of its batch's checksum."""
@@ -28,8 +29,8 @@ CHECKSUM = HEADER_SIZE + 17
 
 @pytest.fixture(params=[1, 2], ids=["first", "second"])
 def version(request: pytest.FixtureRequest) -> int:
-    found: int = request.param
-    return found
+    number: int = request.param
+    return number
 
 
 def transact(path: Path, version: int, *outcomes: bool | None, is_cleaned: bool = False) -> dict[str, list[Frame]]:
@@ -60,13 +61,13 @@ def transact(path: Path, version: int, *outcomes: bool | None, is_cleaned: bool 
 
 
 def markers(frames: list[Frame]) -> list[Frame]:
-    return [one for one in frames if parse(one.batch).is_control]
+    return [stored for stored in frames if parse(stored.batch).is_control]
 
 
 def damage(path: Path, *frames: Frame) -> None:
     """Destroy the frames, so that their headers tell nothing."""
-    for one in frames:
-        patch(path, one.position, bytes(BODY))
+    for stored in frames:
+        patch(path, stored.position, bytes(BODY))
 
 
 def readable(path: Path) -> list[list[bytes | None]]:
@@ -96,9 +97,9 @@ def test_outcome_of_a_relocated_transaction_is_taken_from_the_damaged_marker(
     path: Path, version: int, is_commit: bool
 ) -> None:
     frames = transact(path, version, is_commit, is_cleaned=True)
-    assert any(one.flags & RELOCATED for one in markers(frames[FIRST]))
-    for one in markers(frames[FIRST]):
-        flip(path, one.position + BODY)
+    assert any(marker.flags & RELOCATED for marker in markers(frames[FIRST]))
+    for original_marker in markers(frames[FIRST]):
+        flip(path, original_marker.position + BODY)
     kafkalite.repair(path)
     assert readable(path) == [[b"0", b"last"] if is_commit else [b"last"]] * 2
 
@@ -106,8 +107,8 @@ def test_outcome_of_a_relocated_transaction_is_taken_from_the_damaged_marker(
 @pytest.mark.parametrize("is_commit", [True, False])
 def test_a_moved_marker_with_the_next_epoch_does_not_decide_that_epoch(path: Path, is_commit: bool) -> None:
     frames = transact(path, 2, is_commit, not is_commit, is_cleaned=True)
-    moved = [one for one in markers(frames[FIRST]) if one.flags & RELOCATED]
-    assert [parse(one.batch).producer_epoch for one in moved] == [1, 2]
+    moved = [marker for marker in markers(frames[FIRST]) if marker.flags & RELOCATED]
+    assert [parse(marker.batch).producer_epoch for marker in moved] == [1, 2]
     damage(path, *markers(frames[FIRST]))
     kafkalite.repair(path)
     assert readable(path) == [[b"0" if is_commit else b"1", b"last"]] * 2
@@ -117,7 +118,7 @@ def test_a_transaction_without_any_trace_of_its_end_is_aborted_before_the_next_o
     """The clock stands still, so both transactions have the same start time."""
     frames = transact(path, version, True, True)
     first = [markers(frames[name])[0] for name in (FIRST, SECOND)]
-    end = next(one for one in frames["ids"] if one.position > first[1].position)
+    end = next(stored for stored in frames["ids"] if stored.position > first[1].position)
     damage(path, *first, end)
     reported(path)
     assert readable(path) == [[b"1", b"last"]] * 2
@@ -144,7 +145,7 @@ def test_a_transaction_that_is_open_stays_open_until_its_timeout(
 
 
 def at_offset(frames: list[Frame], offset: int) -> list[Frame]:
-    return [one for one in frames if parse(one.batch).base_offset == offset]
+    return [stored for stored in frames if parse(stored.batch).base_offset == offset]
 
 
 @pytest.mark.parametrize("is_cleaned", [False, True])
@@ -154,20 +155,20 @@ def at_offset(frames: list[Frame], offset: int) -> list[Frame]:
 def test_each_lost_marker_is_reported_and_commits_only_with_evidence(
     path: Path, version: int, number: int, is_commit: bool, has_header: bool, is_cleaned: bool
 ) -> None:
-    outcomes = [is_commit == (one == number) for one in range(3)]
+    outcomes = [is_commit == (index == number) for index in range(3)]
     frames = transact(path, version, *outcomes, is_cleaned=is_cleaned)
-    for one in at_offset(frames[FIRST] + frames[SECOND] * (not is_commit), 2 * number + 1):
-        flip(path, one.position + BODY) if has_header else damage(path, one)
+    for marker in at_offset(frames[FIRST] + frames[SECOND] * (not is_commit), 2 * number + 1):
+        flip(path, marker.position + BODY) if has_header else damage(path, marker)
     report = kafkalite.repair(path)
     outcomes[number] &= has_header or version == 2 or not is_cleaned
-    assert readable(path)[0] == [*(b"%d" % one for one in range(3) if outcomes[one]), b"last"]
-    (problem,) = (one for one in report.problems if "'first'" in one)
+    assert readable(path)[0] == [*(b"%d" % index for index in range(3) if outcomes[index]), b"last"]
+    (problem,) = (text for text in report.problems if "'first'" in text)
     assert f"offsets {2 * number} to {2 * number}; it {'was' if outcomes[number] else 'is not'}" in problem
 
 
 def test_no_damaged_byte_of_a_moved_abort_marker_commits(path: Path, version: int) -> None:
     frames = at_offset(transact(path, version, False, True, is_cleaned=True)[FIRST], 1)
-    (moved,) = (one for one in frames if one.flags & RELOCATED)
+    (moved,) = (stored for stored in frames if stored.flags & RELOCATED)
     for byte in range(HEADER_SIZE + len(moved.batch)):
         flip(path, moved.position + byte)
         assert salvage_whole(resolve(path)).outcomes == {(moved.log_id, 0): False}, byte
@@ -178,7 +179,7 @@ def test_no_damaged_byte_of_a_moved_abort_marker_commits(path: Path, version: in
 def test_losing_an_end_and_the_next_beginning_does_not_commit(path: Path, version: int, has_last_state: bool) -> None:
     frames = transact(path, version, False, True)
     abort, commit = markers(frames[FIRST])
-    damage(path, *(one for one in frames_of(path) if abort.position <= one.position < commit.position))
+    damage(path, *(stored for stored in frames_of(path) if abort.position <= stored.position < commit.position))
     if not has_last_state:
         damage(path, frames["ids"][-1])
     reported(path)
@@ -197,8 +198,8 @@ def test_damage_to_other_batches_aborts_nothing(path: Path, version: int, offset
             assert other.send(bytes(13), topic=FIRST) == other.end(commit=False) == producer.end(commit=True) == 0
         store.compact(purge=is_cleaned)
         log_id = topic._state.log_ids[0]
-    (one,) = at_offset(frames_of(path, log_id), offset)
-    assert (bool(one.flags & RELOCATED), len(one.batch) == MARKER_SIZE) == (is_cleaned, offset > 1)
-    flip(path, one.position + BODY)
+    (stored,) = at_offset(frames_of(path, log_id), offset)
+    assert (bool(stored.flags & RELOCATED), len(stored.batch) == MARKER_SIZE) == (is_cleaned, offset > 1)
+    flip(path, stored.position + BODY)
     assert str(kafkalite.repair(path)).count("without the marker") == (offset == 3)
     assert readable(path)[0] == ([b"kept"] if offset == 1 else [b"kept", b"plain"])

@@ -24,7 +24,7 @@ def test_malformed_query_entry(open_store: OpenStore, caplog: pytest.LogCaptureF
     for name in ("bad", "good"):
         store.sql(f"CREATE STREAM {name} AS SELECT * FROM orders EMIT CHANGES")
     catalog = store.topic("_sql")
-    bad = next(json.loads(one.value or b"") for one in catalog.read() if one.key == b"query:bad")
+    bad = next(json.loads(record.value or b"") for record in catalog.read() if record.key == b"query:bad")
     changes: list[dict[str, object]] = [{"sources": []}, {"sources": ["?"]}, {"id": "?"}, {"name": "good"}]
     for number, change in enumerate(changes):
         catalog.append(json.dumps(bad | {"name": f"q{number}"} | change).encode(), key=b"query:q%d" % number)
@@ -69,7 +69,7 @@ def test_malformed_mirror_progress_entry(open_store: OpenStore, tmp_path: Path) 
         progress.append_many(JUNK, keys=JUNK)
     with pytest.raises(CorruptRecordError, match="is not a mirror's"):
         Mirror(source.location, target.location).run(until="end")
-    assert [one.value for one in target.topic("good").read()] == [b"x"]
+    assert [record.value for record in target.topic("good").read()] == [b"x"]
 
 
 def test_a_dead_letter_cannot_name_the_topic_of_queries(open_store: OpenStore) -> None:

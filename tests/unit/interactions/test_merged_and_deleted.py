@@ -62,10 +62,10 @@ def add(store: Store, count: int, keys: Any = KEYS) -> Topic[Any, Any]:
 def histories(store: Store) -> dict[bytes, list[Any]]:
     """Return the records by key, once a scan and the key index agree."""
     topic = store.topic("t")
-    found = {key: [one for one in topic.read() if one.key == key] for key in KEYS}
-    assert found == {key: list(topic.read(key=key)) for key in KEYS}
+    by_key = {key: [record for record in topic.read() if record.key == key] for key in KEYS}
+    assert by_key == {key: list(topic.read(key=key)) for key in KEYS}
     assert store.check().ok
-    return {key: [(one.timestamp_ms, one.value) for one in some] for key, some in found.items()}
+    return {key: [(record.timestamp_ms, record.value) for record in records] for key, records in by_key.items()}
 
 
 def rewrite(store: Store) -> dict[bytes, list[Any]]:
@@ -90,7 +90,7 @@ def test_a_mirror_resumes_after_its_last_record_was_deleted(
     Mirror(store.path, copy.path).run(until="end")
     expected = rows(copy)["t", 0]
     for count in (0, 3, 3):  # each time the last record is deleted
-        expected += [one[3:] for one in add(store, count).tail(count) if one.key != b"gone"]
+        expected += [record[3:] for record in add(store, count).tail(count) if record.key != b"gone"]
         topic.delete_key(b"gone")
         if merges:
             store.compact()
@@ -120,7 +120,10 @@ def test_persistent_queries_pass_gaps(store: Store) -> None:
         topic.delete_key(b"gone")
         store.compact()
         QueryRunner(store).run(until="end")
-        assert [json.loads(one.value or b"")["n"] for one in store.topic("routed").read()] == [*range(5), *expected]
+        assert [json.loads(record.value or b"")["n"] for record in store.topic("routed").read()] == [
+            *range(5),
+            *expected,
+        ]
         assert [row["lag"] for row in store.sql("SHOW QUERIES")] == [0]
 
 
@@ -129,11 +132,11 @@ def test_readers_continue_across_a_merge(store: Store, monkeypatch: pytest.Monke
     topic = add(store, 1200, [b"a"])
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as queue:
         readers = [
-            (one.offset for one in records)
+            (record.offset for record in records)
             for records in (topic.read(), topic.read(key=b"a"), group.records(until="end"), queue.records(until="end"))
         ]
         readers.append(offset for (offset,) in store.sql("SELECT _offset FROM t EMIT CHANGES LIMIT 1200"))
-        heads = [list(islice(one, 7)) for one in readers]
+        heads = [list(islice(reader, 7)) for reader in readers]
         monkeypatch.undo()
         assert store.compact().merged == 1200
         assert [[*head, *rest] for head, rest in zip(heads, readers, strict=True)] == [[*range(1200)]] * 5
@@ -142,11 +145,11 @@ def test_readers_continue_across_a_merge(store: Store, monkeypatch: pytest.Monke
 def test_a_streaming_query_passes_gaps(store: Store) -> None:
     topic = add(store, 5)
     topic.delete_key(b"gone")
-    found = store.sql("SELECT n FROM t EMIT CHANGES")
-    assert list(islice(found, 3)) == [(0,), (2,), (3,)]
+    changes = store.sql("SELECT n FROM t EMIT CHANGES")
+    assert list(islice(changes, 3)) == [(0,), (2,), (3,)]
     add(store, 3).delete_key(b"gone")
     add(store, 1)
-    assert list(islice(found, 3)) == [(5,), (6,), (8,)]
+    assert list(islice(changes, 3)) == [(5,), (6,), (8,)]
 
 
 # Share groups
@@ -172,7 +175,7 @@ def test_a_kafka_share_consumer_gets_no_more_jobs_after_a_merge(store: Store, se
         merged, small = ([len(poll) for poll in polls[name]] for name in ("t", "small"))
         assert small[0] // 2 <= merged[0] <= small[0], limit
         assert 0 < merged[1] <= max(small) + 1, limit  # it may start at another record
-        jobs = [(one.value, 1) for one in topic.read()]
+        jobs = [(record.value, 1) for record in topic.read()]
         assert [*polls["t"][0], *polls["t"][1]] == jobs[: sum(merged)]
 
 
@@ -187,7 +190,9 @@ def test_a_merge_during_a_share_fetch_loses_no_job(
         worker.take(max_records=3)
         worker.acknowledge((0, 2, [ACCEPT, RELEASE, ACCEPT]))
         read = PartitionLogs.fetch
-        monkeypatch.setattr(PartitionLogs, "fetch", lambda *one, **other: (read(*one, **other), store.compact())[0])
+        monkeypatch.setattr(
+            PartitionLogs, "fetch", lambda *arguments, **other: (read(*arguments, **other), store.compact())[0]
+        )
         jobs = [*worker.take(), *worker.take()]
     assert jobs == [(b'{"n":%d}' % offset, 1 + (offset == 1)) for offset in (1, 3, 4, 5)]
 
@@ -230,9 +235,17 @@ def test_a_kafka_client_gets_the_same_records(path: Path, monkeypatch: pytest.Mo
     def consumed(start: int) -> list[Any]:
         with closing(Consumer({"bootstrap.servers": server.bootstrap, "group.id": "g", "check.crcs": True})) as client:
             client.assign([Position("t", 0, start)])
-            found = client.consume(200 - start, 60)
+            messages = client.consume(200 - start, 60)
         return [
-            (one.offset(), one.timestamp(), one.key(), one.value(), one.headers(), one.leader_epoch()) for one in found
+            (
+                message.offset(),
+                message.timestamp(),
+                message.key(),
+                message.value(),
+                message.headers(),
+                message.leader_epoch(),
+            )
+            for message in messages
         ]
 
     store = kafkalite.connect(path)
@@ -242,18 +255,18 @@ def test_a_kafka_client_gets_the_same_records(path: Path, monkeypatch: pytest.Mo
     with kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
         fill(store.topic("t"), 100)
         before = consumed(0)
-        assert (len(before), len({one[-1] for one in before}), store.compact().merged) == (200, 2, 200)
+        assert (len(before), len({fields[-1] for fields in before}), store.compact().merged) == (200, 2, 200)
         assert (consumed(0), consumed(57)) == (before, before[57:])
 
 
 @pytest.mark.real_time
 def test_lookups_by_time_and_fetch_limits_hold_after_a_merge(store: Store, server: kafkalite.Server) -> None:
     def listed(timestamp_ms: int) -> tuple[int, int, int]:
-        wanted = [
+        topics = [
             ListOffsetsTopic(name="t", partitions=[ListOffsetsPartition(partition_index=0, timestamp=timestamp_ms)])
         ]
-        (found,) = client.call(LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=wanted)).topics[0].partitions
-        return found.error_code, found.offset, found.timestamp
+        (partition,) = client.call(LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=topics)).topics[0].partitions
+        return partition.error_code, partition.offset, partition.timestamp
 
     topic = store.topic("t", key_index=True, max_message_bytes=2000)
     for offset in range(100):
@@ -261,17 +274,17 @@ def test_lookups_by_time_and_fetch_limits_hold_after_a_merge(store: Store, serve
     with WireClient(server.host, server.port) as client:
         for change in (store.compact, partial(topic.delete_key, b"b"), partial(topic.delete_records, {0: 13})):
             change()
-            times = [(0, one.offset, one.timestamp_ms) for one in topic.read()]
-            assert listed(-3) == max(times, key=lambda one: one[2])
+            times = [(0, record.offset, record.timestamp_ms) for record in topic.read()]
+            assert listed(-3) == max(times, key=lambda entry: entry[2])
             for time in range(999, 1036):
-                assert listed(time) == next((one for one in times if one[2] >= time), (0, -1, -1))
+                assert listed(time) == next((entry for entry in times if entry[2] >= time), (0, -1, -1))
         for limit, count in ((1, 1), (3000, 2)):
-            wanted = [
+            fetch_topics = [
                 FetchTopic(
                     topic="t", partitions=[FetchPartition(partition=0, fetch_offset=13, partition_max_bytes=limit)]
                 )
             ]
-            for fields in ({"topics": wanted}, {"max_bytes": limit}):
+            for fields in ({"topics": fetch_topics}, {"max_bytes": limit}):
                 data = b"".join(fetch(client, "t", 13, **fields).records)  # type: ignore[arg-type]
                 first = 12 + int.from_bytes(data[8:12])
                 assert 13 in batch.decode(memoryview(data[:first]))[1].offsets
@@ -288,7 +301,7 @@ def test_appends_through_a_server_are_merged(store: Store, server: kafkalite.Ser
         before = seen(store.topic("t"))
         assert store.compact().merged == 38, "the last batch of each of the two producers stays"
         assert seen(store.topic("t")) == before
-        assert list(remote.topic("t").read(key=b"2")) == [one for one, *_ in before if one.key == b"2"]
+        assert list(remote.topic("t").read(key=b"2")) == [record for record, *_ in before if record.key == b"2"]
 
 
 # Copies of the store
@@ -321,20 +334,22 @@ def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
     rewrite(store)
     log_id, left = engine_of(store).topic("t").log_ids[0], list(store.topic("t").read())
     store.close()
-    frames = [one for one in frames_of(store.path, log_id) if one.kind == frame.BATCH]
+    frames = [batch_frame for batch_frame in frames_of(store.path, log_id) if batch_frame.kind == frame.BATCH]
     warned = 0
-    for number, one in enumerate(frames):
+    for number, lost_frame in enumerate(frames):
         damaged = copied(store.path, tmp_path, str(number))
-        flip(damaged, one.position + frame.HEADER_SIZE + one.length - 1)
+        flip(damaged, lost_frame.position + frame.HEADER_SIZE + lost_frame.length - 1)
         report = kafkalite.repair(damaged)
-        lost = {offset for some in report.lost for offset in range(some.first, some.last + 1)}
+        lost = {offset for loss in report.lost for offset in range(loss.first, loss.last + 1)}
         with kafkalite.connect(damaged) as repaired:
             histories(repaired)
-            found = list(repaired.topic("t").read())
+            remaining = list(repaired.topic("t").read())
             is_warned = "deleted keys may be back" in str(report)
-            assert is_warned or not any(record.key == b"gone" for record in found)
+            assert is_warned or not any(record.key == b"gone" for record in remaining)
             warned += any("may be back" in problem for problem in report.problems)
-            assert [r for r in found if r.key != b"gone"] == [record for record in left if record.offset not in lost]
+            assert [r for r in remaining if r.key != b"gone"] == [
+                record for record in left if record.offset not in lost
+            ]
     assert 0 < warned <= 4 < len(frames), "only the copies that lack records cause a warning"
 
 
@@ -350,22 +365,23 @@ def test_deleting_a_key_is_atomic_among_its_appends(open_store: OpenStore, path:
         while not is_done:
             acknowledged.append(topic.append(b"v", key=b"k").offset)
 
-    writers, deleted = [threading.Thread(target=write) for _ in range(3)], 0
-    for one in writers:
-        one.start()
+    writers = [threading.Thread(target=write) for _ in range(3)]
+    deleted = 0
+    for writer in writers:
+        writer.start()
     try:
         for _ in range(10):
             next(topic.read(start=deleted, until=None, timeout=60))
             before = max(acknowledged)
             deleted += topic.delete_key(b"k")
             assert deleted > before
-            for found in ([one.offset for one in topic.read(key=key)] for key in (b"k", ...)):
-                assert found == list(range(deleted, deleted + len(found)))
+            for read_offsets in ([record.offset for record in topic.read(key=key)] for key in (b"k", ...)):
+                assert read_offsets == list(range(deleted, deleted + len(read_offsets)))
     finally:
         is_done = True
-        for one in writers:
-            one.join()
-    assert [one.offset for one in topic.read()] == sorted(acknowledged)[1 + deleted :]
+        for writer in writers:
+            writer.join()
+    assert [record.offset for record in topic.read()] == sorted(acknowledged)[1 + deleted :]
 
 
 @pytest.mark.parametrize("earlier", [0, 3000])
@@ -387,5 +403,5 @@ def test_scheduled_records_are_searched_before_appends_are_blocked(
     monkeypatch.setattr(engine, "commit", schedule_more)
     assert topic.delete_key(b"gone") == keys.count(b"gone") + 1
     assert decode.call_count == 2
-    assert [one.key for one in topic.scheduled()] == [b"a", *(key for key in keys if key != b"gone")]
+    assert [record.key for record in topic.scheduled()] == [b"a", *(key for key in keys if key != b"gone")]
     assert len(list(store.topic("other").scheduled())) == 1

@@ -1,4 +1,4 @@
-"""No reader takes a moved batch for a damaged or absent one, or guesses the outcome of a damaged marker."""
+"""No reader mistakes a moved batch for a damaged or missing one, or guesses the outcome of a damaged marker."""
 
 import itertools
 from collections.abc import Callable, Iterator
@@ -54,15 +54,15 @@ def move(store: Store) -> None:
 
 def values(records: Iterator[Any]) -> list[bytes | None]:
     """Read to the end. None stands for an error."""
-    found: list[bytes | None] = []
-    while len(found) < 100:
+    received: list[bytes | None] = []
+    while len(received) < 100:
         try:
-            found.append(next(records).value)
+            received.append(next(records).value)
         except CorruptRecordError:
-            found.append(None)
+            received.append(None)
         except StopIteration:
             break
-    return found
+    return received
 
 
 def read(store: Store) -> list[bytes | None]:
@@ -81,18 +81,18 @@ def share(store: Store) -> list[bytes | None]:
 
 def fetch(store: Store) -> list[tuple[int, bool] | None]:
     """Return the offset of each batch with records, and whether it is listed as aborted. None stands for an error."""
-    logs, offset, found = PartitionLogs(engine_of(store)), 0, list[Any]()
+    logs, offset, fetched_offsets = PartitionLogs(engine_of(store)), 0, list[Any]()
     while offset < 6:
         [fetched] = logs.fetch([FetchRange(store.topic("t")._state, 0, offset, 9999)], 9999, reads_committed=True)
         if isinstance(fetched, CorruptRecordError):
-            found.append(None)
+            fetched_offsets.append(None)
             offset += 1
             continue
         assert isinstance(fetched, FetchedPartition)
         for header in map(envelope.parse, fetched.batches):
-            found += [] if header.is_control else [(offset, (5, offset) in fetched.aborted)]
+            fetched_offsets += [] if header.is_control else [(offset, (5, offset) in fetched.aborted)]
             offset += 1
-    return found
+    return fetched_offsets
 
 
 def on_partition(function: Callable[..., Any], *args: int) -> Callable[[Store], Any]:
@@ -172,9 +172,9 @@ def test_only_batches_whose_marker_may_be_damaged_are_reported_with_it(
 ) -> None:
     position = frames_of(path, LOG)[offset].position + 62  # in the attributes
     flip(path, position, 5)
-    found = read(store), consume(store), fetch(store), set(share(store))
+    results = read(store), consume(store), fetch(store), set(share(store))
     flip(path, position, 5)
-    assert found == (expected, expected, fetched, set(expected))
+    assert results == (expected, expected, fetched, set(expected))
 
 
 def test_a_waiting_reader_reports_a_damaged_marker_and_continues(store: Store, path: Path) -> None:
@@ -209,6 +209,6 @@ def test_a_walk_of_the_journal_continues_after_a_freed_segment(store: Store, pat
         walk = opened.walk()
         list(itertools.islice(walk, frames_before))
         move(store)
-        found: list[Any] = list(walk)
-    assert not [one for one in found if isinstance(one, JournalDamage)]
-    assert {envelope.parse(one.batch).last_offset for one in found if one.log_id == LOG} == set(range(9))
+        walked: list[Any] = list(walk)
+    assert not [entry for entry in walked if isinstance(entry, JournalDamage)]
+    assert {envelope.parse(entry.batch).last_offset for entry in walked if entry.log_id == LOG} == set(range(9))

@@ -1,4 +1,4 @@
-"""What is appended but not yet published: no reader depends on it, and it is published eventually."""
+"""Records that are appended but not yet published: no reader depends on them, and they are published eventually."""
 
 import contextlib
 from typing import Any

@@ -1,4 +1,4 @@
-"""Every later version opens the stores of a release, and continues them. `tests/kit/release_stores.py` writes them.
+"""Every later version can open and write to the stores of a release. `tests/kit/release_stores.py` creates them.
 
 If a test here fails, fix the code: users have such stores.
 """
@@ -64,7 +64,7 @@ every_layout = pytest.mark.parametrize("layout", LAYOUTS)
 def extract(version: str, state: str, layout: str, directory: Path) -> Path:
     with tarfile.open(RELEASES / f"{version}.tar.xz") as files:
         files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(directory, [one for one in files if one.name.startswith(state)])
+        files.extractall(directory, [file for file in files if file.name.startswith(state)])
     return directory / state / LAYOUTS[layout]
 
 
@@ -114,8 +114,8 @@ def test_a_store_has_what_its_release_read(
         file.unlink()
     expected = json.loads((RELEASES / f"{version}-{layout}.json").read_bytes())
     store = open_store(path, create=False)
-    found = contents(store)
-    assert {name: found.get(name) for name in expected} == expected
+    actual = contents(store)
+    assert {name: actual.get(name) for name in expected} == expected
     assert store.topics() == [name.removesuffix(": records") for name in expected if name.endswith(": records")]
 
 
@@ -131,21 +131,21 @@ def test_applications_continue(
     path = extract(version, state, layout, tmp_path)
     store = open_store(path, create=False)
 
-    assert {one.key: one.value for one in store.topic("table").items()} == {b"1": b"7", b"2": b"8"}
+    assert {record.key: record.value for record in store.topic("table").items()} == {b"1": b"7", b"2": b"8"}
     events = store.topic("events")
-    assert [one.offset for one in events.read(key=b"long")] == list(range(40))
+    assert [record.offset for record in events.read(key=b"long")] == list(range(40))
     assert not list(events.read(key=b"erased"))
     assert events.append(b"closed", key=b"k" * 300, expected_key_offset=41).offset == 42
     with pytest.raises(kafkalite.OffsetConflictError):
         store.topic("mails.ids").append(b"", key=b"welcome", expected_key_offset=-1)
     with store.consumer_group("billing", "trimmed") as group:
-        assert [one.value for one in group.records(until="end")] == [b"3"]
+        assert [record.value for record in group.records(until="end")] == [b"3"]
     (letter,) = kafkalite.dead_letters(store, "jobs.dead")
     assert (letter.record.value, letter.source_offset, letter.group_id) == (b"rejected", 5, "workers")
     mails = store.topic("mails")
-    assert mails.cancel([one.schedule_id for one in mails.scheduled()][1])
+    assert mails.cancel([record.schedule_id for record in mails.scheduled()][1])
     with store.share_group("workers", "jobs") as workers:
-        due = [one.value for _ in range(3) for one in workers.poll(max_records=1, timeout=30)]
+        due = [record.value for _ in range(3) for record in workers.poll(max_records=1, timeout=30)]
         assert sorted(due) == [b"in flight", b"released", b"waiting"]
         assert not workers.poll(timeout=0)
 
@@ -158,9 +158,9 @@ def test_applications_continue(
         assert [schemas.get_schema(number).schema_type for number in (1, 2, 3)] == list(SCHEMAS)
         assert schemas.get_subjects() == ["avro-value", "json-value", "protobuf-value"]
         assert schemas.get_compatibility("avro-value") == "FULL"
-    assert [one.matches(b"secret", name) for name, one in users.credentials(engine_of(store), "alice").items()] == [
-        True
-    ] * 2
+    assert [
+        credential.matches(b"secret", name) for name, credential in users.credentials(engine_of(store), "alice").items()
+    ] == [True] * 2
     store.admin.delete_user("alice")
     store.admin.clear_acls()
     with (
@@ -176,7 +176,7 @@ def test_applications_continue(
         until(lambda: values(store, "open") == [b"after the open transaction"], "the open transaction is aborted")
     until(lambda: values(store, "mails") == [b"unique"], "the scheduled record is delivered")
     with store.share_group("workers", "jobs") as workers:
-        counts = {one.value: one.delivery_count for one in workers.records(until="end")}
+        counts = {record.value: record.delivery_count for record in workers.records(until="end")}
     assert (counts[b"retried"], counts[b"deferred"]) == (2, 1)
     assert not {b"accepted", b"rejected"} & set(counts)
     store.compact(purge=True)
@@ -193,8 +193,8 @@ def test_tasks_and_queues_continue(
 ) -> None:
     set_time(monkeypatch, 3)
     store = open_store(extract(version, state, layout, tmp_path), create=False)
-    assert [one.offset for one in store.topic("merged.indexed").read(key=b"1")] == list(range(1, 30, 3))
-    assert [one.traceback for one in kafkalite.dead_letters(store, "traced.dead")] == ["Traceback: line 1"]
+    assert [record.offset for record in store.topic("merged.indexed").read(key=b"1")] == list(range(1, 30, 3))
+    assert [letter.traceback for letter in kafkalite.dead_letters(store, "traced.dead")] == ["Traceback: line 1"]
     store.compact()
     assert values(store, "joined") == values(store, "named") == [b"job"]
     store.admin.delete_group("idle")
@@ -203,7 +203,9 @@ def test_tasks_and_queues_continue(
 
     app, parse = release_stores.tasks_of(store)
     with closing(app):
-        results = {one.key: app.get_result(one.value) for one in store.topic("task.ids", key=str, value=str).read()}
+        results = {
+            record.key: app.get_result(record.value) for record in store.topic("task.ids", key=str, value=str).read()
+        }
         assert app.counts() == {"READY": 5, "RUNNING": 1, "SUCCESSFUL": 1, "FAILED": 2}
         assert results.pop("canceled").state.is_canceled
         assert parse.using(unique="key").enqueue("0").id == results["unique"].id
@@ -212,7 +214,7 @@ def test_tasks_and_queues_continue(
         app.run_due(skip_delays=True)
         assert app.counts() == {"READY": 0, "RUNNING": 0, "SUCCESSFUL": 7, "FAILED": 3}  # with one run of cron
         assert [errors_of(results.pop(name)) for name in ("failed", "retrying")] == [["ValueError"] * 2] * 2
-        assert [one.get(30) for one in results.values()] == [1, 2, 3, 4, 5, 6]
+        assert [result.get(30) for result in results.values()] == [1, 2, 3, 4, 5, 6]
 
 
 def documented(start: str, pattern: str) -> list[str]:
@@ -244,27 +246,31 @@ def kinds_in_the_code() -> Iterator[tuple[str, object]]:
 
 
 def constants(module: object, size: int) -> list[bytes]:
-    return [one for name, one in vars(module).items() if name.isupper() and isinstance(one, bytes) and len(one) == size]
+    return [
+        constant
+        for name, constant in vars(module).items()
+        if name.isupper() and isinstance(constant, bytes) and len(constant) == size
+    ]
 
 
 def kinds_in_the_journal(path: Path) -> Iterator[tuple[str, object]]:
     block = reader.parse_superblock((path / "superblock" if path.is_dir() else path).read_bytes()[:8192])
     segments = list(reader.find_ranges(path, block["id"]))
-    followed = reader.find_path({one.number: one for one in segments if one.first[0]}, block["era"])
-    assert any(one.is_linked for one in followed)
-    assert path.is_dir() or any(one.data.startswith(b"klvacant") for one in segments)
-    for one in reader.committed_frames(followed, segments, block["seal"]):
-        yield "frame", one.kind
-        yield from (("frame flag", 1 << bit) for bit in range(8) if one.flags >> bit & 1)
-        if one.kind == frame.BATCH:
-            magic, attributes = struct.unpack_from(">16xb4xh", one.batch)
+    followed = reader.find_path({segment.number: segment for segment in segments if segment.first[0]}, block["era"])
+    assert any(segment.is_linked for segment in followed)
+    assert path.is_dir() or any(segment.data.startswith(b"klvacant") for segment in segments)
+    for committed in reader.committed_frames(followed, segments, block["seal"]):
+        yield "frame", committed.kind
+        yield from (("frame flag", 1 << bit) for bit in range(8) if committed.flags >> bit & 1)
+        if committed.kind == frame.BATCH:
+            magic, attributes = struct.unpack_from(">16xb4xh", committed.batch)
             yield from (("magic", magic), ("codec", attributes & 7))
             yield from (("attribute bit", bit) for bit in range(16) if attributes >> bit & 1)
             if attributes & envelope.CONTROL:
-                marker = control.decode(envelope.parse(one.batch), one.batch[envelope.HEADER_SIZE :])
+                marker = control.decode(envelope.parse(committed.batch), committed.batch[envelope.HEADER_SIZE :])
                 yield "marker", marker.type
-            for _, _, key, value, _ in reader.records(one.batch) if one.log_id <= 4 else ():
-                yield from kinds_of_record(one.log_id, key, value) if value is not None else ()
+            for _, _, key, value, _ in reader.records(committed.batch) if committed.log_id <= 4 else ():
+                yield from kinds_of_record(committed.log_id, key, value) if value is not None else ()
 
 
 def kinds_of_record(log_id: int, key: bytes, value: bytes) -> Iterator[tuple[str, object]]:

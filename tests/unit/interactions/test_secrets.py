@@ -35,7 +35,9 @@ def test_errors_of_the_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     with kafkalite.connect(":memory:") as store:
         takers: list[Callable[[str], object]] = [kafkalite.connect, kafkalite.repair, kafkalite.vacuum, store.backup]
         calls: list[tuple[Callable[..., object], Any]] = [(take, url) for take in takers for url in URLS]
-        calls += [(lambda config: kafkalite.connect("kafka://host:1", config=config), one) for one in configs]
+        calls += [
+            (lambda config: kafkalite.connect("kafka://host:1", config=config), misplaced) for misplaced in configs
+        ]
         calls.append((lambda key: kafkalite.serve(store, port=0, tls_cert=key), KEY))
         for call, argument in calls:
             with pytest.raises(ConfigError) as raised:

@@ -1,4 +1,4 @@
-"""Each holder of a position against each event that invalidates it: it resumes at the right record, or gets an error.
+"""After an event invalidates its position, every kind of reader resumes at the right record, or gets an error.
 
 The mirror has its own tests.
 """
@@ -31,9 +31,9 @@ FIRST = TopicPartition("t", 0)
 
 @pytest.fixture
 def topic(store: Store) -> Raw:
-    found = store.topic("t")
-    found.append_many([b"%d" % number for number in range(70)])
-    return found
+    filled = store.topic("t")
+    filled.append_many([b"%d" % number for number in range(70)])
+    return filled
 
 
 def numbers(records: Iterable[kafkalite.Record[Any, Any]]) -> list[int]:
@@ -98,7 +98,7 @@ def test_an_overtaken_group_follows_auto_offset_reset(long: Any, reset: Any) -> 
             with pytest.raises(OffsetOutOfRangeError, match="auto_offset_reset='error'"):
                 group.poll()
         else:
-            assert [one.offset for one in group.poll()] == ([] if reset == "latest" else [95])
+            assert [record.offset for record in group.poll()] == ([] if reset == "latest" else [95])
 
 
 @pytest.mark.real_time
@@ -122,4 +122,4 @@ def test_an_overtaken_share_group_continues(long: Any) -> None:
     with store.share_group("q", ["t"]) as queue:
         queue.poll(max_records=1)
         overtake()
-        assert [one.offset for one in queue.records(until="end")][-5:] == [95, 96, 97, 98, 99]
+        assert [record.offset for record in queue.records(until="end")][-5:] == [95, 96, 97, 98, 99]
