@@ -1,4 +1,4 @@
-"""A reader looks only at partitions that have changed, misses none of them, and does nothing while it is idle."""
+"""A reader polls only the partitions that have changed, misses none of them, and does no work while it is idle."""
 
 import asyncio
 import contextlib
@@ -86,10 +86,10 @@ def test_retries_cost_nothing_until_they_are_due(store: Store, manual_clock: Man
                 topic.append(b"x", partition=number)
                 group.release(group.poll(timeout=0)[0], delay=60 + number)
             assert group.poll(timeout=0) == []
-            found = cost_of(lambda: group.poll(timeout=0))
+            poll_cost = cost_of(lambda: group.poll(timeout=0))
             manual_clock.jump(60.5)
             assert [record.partition for record in group.poll(timeout=0)] == [0]
-            return found
+            return poll_cost
 
     assert_flat(cost(2), cost(20))
 
@@ -97,7 +97,7 @@ def test_retries_cost_nothing_until_they_are_due(store: Store, manual_clock: Man
 def test_a_wakeup_reaches_only_the_readers_of_its_log(store: Store) -> None:
     service: Wakeup = engine_of(store).wakeup
     interests = [Interest([16]), Interest([16 + 256]), Interest(range(17, 2000, 4), 5), Interest(range(18, 2000, 4), 6)]
-    sleepers = [service.sleeper(one) for one in interests]
+    sleepers = [service.sleeper(interest) for interest in interests]
 
     def woken(notify: Callable[[list[int]], None], number: int) -> list[int]:
         for sleeper, interest in zip(sleepers, interests, strict=True):
@@ -214,7 +214,7 @@ def test_a_trim_wakes_no_member(store: Store) -> None:
 def test_changes_name_the_logs_of_a_topic_that_is_trimmed_altered_or_created(store: Store) -> None:
     topic, engine = store.topic("t", partitions=2), engine_of(store)
     topic.append(b"x", partition=1)
-    found, logs = changes.Changes(engine, engine.positions()), list(engine.topic("t").log_ids)
+    tracker, logs = changes.Changes(engine, engine.positions()), list(engine.topic("t").log_ids)
     for change, expected in (
         (lambda: topic.delete_records({1: 1}), logs[1:]),
         (lambda: topic.alter(partitions=3), [*logs, logs[1] + 1]),
@@ -222,5 +222,5 @@ def test_changes_name_the_logs_of_a_topic_that_is_trimmed_altered_or_created(sto
         (lambda: store.delete_topic("new"), None),
     ):
         change()
-        grown = found.take(engine.positions(), 10)
+        grown = tracker.take(engine.positions(), 10)
         assert (None if grown is None else list(grown)) == expected

@@ -1,4 +1,7 @@
-"""A machine's sleep expires nothing of a local process. It counts for due times, and for a server's clients."""
+"""Time in system suspend does not count toward a local process's timeouts.
+
+It does count toward due times, and toward the timeouts of a server's clients.
+"""
 
 import asyncio
 from typing import Any
@@ -27,14 +30,14 @@ def store(open_store: OpenStore) -> kafkalite.Store:
 
 
 def test_a_lock_counts_only_running_time(store: kafkalite.Store, manual_clock: ManualClock) -> None:
-    with store.share_group("g", "t", acquire_timeout_ms=5000) as one, store.share_group("g", "t") as other:
-        [record] = one.poll(timeout=0)
+    with store.share_group("g", "t", acquire_timeout_ms=5000) as owner, store.share_group("g", "t") as other:
+        [record] = owner.poll(timeout=0)
         manual_clock.suspend(HOUR)
         assert not other.poll(timeout=1)
-        one.accept(record)
-        one.commit()
+        owner.accept(record)
+        owner.commit()
         store.topic("t").append(b"next")
-        assert one.poll(timeout=0)
+        assert owner.poll(timeout=0)
         assert other.poll(timeout=6)
 
 

@@ -32,13 +32,15 @@ def effects_of(group: GroupStateMachine, event: Event, now_ms: int) -> list[Effe
     before = {name: replace(member) for name, member in group.members.items()}
     asked = group.epoch, group.target_deadline_ms
     group.step(event, now_ms)
-    found: list[Effect] = [MemberRemoved(name, one.owned) for name, one in before.items() if name not in group.members]
+    changes: list[Effect] = [
+        MemberRemoved(name, member.owned) for name, member in before.items() if name not in group.members
+    ]
     if group.target_deadline_ms is not None and asked != (group.epoch, group.target_deadline_ms):
-        found.append(NeedsTarget(group.epoch))
-    for name, one in group.members.items():
-        if not one.is_away and _assignment(one) != _assignment(before.get(name, ConsumerGroupMember(name, ()))):
-            found.append(Assigned(name, one.epoch, one.assigned, one.revoking))
-    return found
+        changes.append(NeedsTarget(group.epoch))
+    for name, current in group.members.items():
+        if not current.is_away and _assignment(current) != _assignment(before.get(name, ConsumerGroupMember(name, ()))):
+            changes.append(Assigned(name, current.epoch, current.assigned, current.revoking))
+    return changes
 
 
 def _assignment(member: ConsumerGroupMember) -> tuple[int, Partitions, MemberState]:

@@ -13,17 +13,17 @@ from tests.unit.local.groups.kit import PATIENCE_S, Group
 @contextmanager
 def following(group: Group) -> Iterator[Queue[Record[Any, Any]]]:
     """The records of a group that a thread of its own reads forever, as they come."""
-    found: Queue[Record[Any, Any]] = Queue()
+    received: Queue[Record[Any, Any]] = Queue()
 
     def read() -> None:
         with group:
             for record in group:
-                found.put(record)
+                received.put(record)
 
     thread = threading.Thread(target=read)
     thread.start()
     try:
-        yield found
+        yield received
     finally:
         group.stop()
         thread.join(PATIENCE_S)

@@ -10,9 +10,9 @@ from kafkalite.local.groups.state_machine import GroupStateMachine, _duplicates
 def violations(group: GroupStateMachine) -> list[str]:
     """Return the violations of the rule that a partition has one owner. There should never be any."""
     problems = [problem for member in group.members.values() for problem in _problems(group, member)]
-    problems += _duplicates("owned by", {one.member_id: one.owned for one in group.members.values()})
+    problems += _duplicates("owned by", {member.member_id: member.owned for member in group.members.values()})
     problems += _duplicates("the target of", group.target)
-    instances = [one.instance_id for one in group.members.values() if one.instance_id is not None]
+    instances = [member.instance_id for member in group.members.values() if member.instance_id is not None]
     problems += [f"instance id {name} is used twice" for name in {*instances} if instances.count(name) > 1]
     if group.target_epoch > group.epoch or group.target.keys() - group.members.keys():
         problems.append(f"the target of epoch {group.target_epoch} is not of this group at {group.epoch}")

@@ -1,4 +1,4 @@
-"""What the tests of consumer groups share: filled topics, what is committed and taken, and every call of a group."""
+"""Helpers for the tests of consumer groups: filled topics, committed offsets, consumed records, and a group's calls."""
 
 import gc
 import threading
@@ -50,8 +50,8 @@ def when_it_waits(group: Group, call: Callable[[], object]) -> Iterator[None]:
 
 def next_offset(store: Store, group_id: str = "g", at: TopicPartition = FIRST) -> int | None:
     """What a group has committed, without being a member of it."""
-    found = engine_of(store).read(committed, group_id, *at)
-    return None if found is None else found.offset
+    commit = engine_of(store).read(committed, group_id, *at)
+    return None if commit is None else commit.offset
 
 
 def member_files(store: Store) -> int:

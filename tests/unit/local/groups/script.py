@@ -1,4 +1,4 @@
-"""The language of the golden scripts of groups: what is typed at the margin, and what the group answers."""
+"""The interpreter for the golden scripts of groups: unindented commands, each followed by the group's response."""
 
 from typing import Any
 
@@ -79,12 +79,12 @@ class GroupScript:
     def do_heartbeat(self, command: Command) -> str:
         """heartbeat MEMBER [epoch=N] [owns=a-0,a-1 | owns=]: at its present epoch, if none is given."""
         owned = command.options.get("owns")
-        ids = {name: one for one, name in self.names.items()}
+        ids = {name: log_id for log_id, name in self.names.items()}
         return self._told(
             Owns(
                 command.words[0],
                 int(command.options.get("epoch", self._epoch(command.words[0]))),
-                None if owned is None else frozenset(ids[one] for one in owned.split(",") if one),
+                None if owned is None else frozenset(ids[name] for name in owned.split(",") if name),
             )
         )
 
@@ -96,14 +96,16 @@ class GroupScript:
 
     def do_install(self, command: Command) -> str:
         """install MEMBER=a-0,a-1 …: a target by hand."""
-        ids = {name: one for one, name in self.names.items()}
-        target = {name: frozenset(ids[one] for one in text.split(",")) for name, text in command.options.items()}
+        ids = {name: log_id for log_id, name in self.names.items()}
+        target = {name: frozenset(ids[label] for label in text.split(",")) for name, text in command.options.items()}
         return self._told(Install(self.group.epoch, target))
 
     def do_topics_changed(self, command: Command) -> str:
         """topics-changed [MEMBER=a,b …]: with what members with patterns want now."""
-        wanted = {name: tuple(text.split(",")) for name, text in command.options.items()}
-        return self._told(TopicsChanged(frozenset(one for ids in self.topics.values() for one in ids), wanted))
+        subscriptions = {name: tuple(text.split(",")) for name, text in command.options.items()}
+        return self._told(
+            TopicsChanged(frozenset(log_id for ids in self.topics.values() for log_id in ids), subscriptions)
+        )
 
     def do_wait(self, command: Command) -> str:
         """wait MS [late]: time passes; the group is ticked at the end."""
@@ -123,7 +125,7 @@ class GroupScript:
     def do_group(self, _command: Command) -> str:
         described = description(self.group)
         lines = [f"{described['state']}, epoch {described['epoch']}, target of epoch {described['target epoch']}"]
-        lines += [f"{name}: {self._member(one)}" for name, one in described["members"].items()]
+        lines += [f"{name}: {self._member(member)}" for name, member in described["members"].items()]
         return "\n".join([*lines, f"next deadline {self.group.next_deadline()}"])
 
     def _member(self, one: dict[str, Any]) -> str:

@@ -1,9 +1,10 @@
-"""A consumer group and its clients from a seed: everything that may happen to them, in any order.
+"""A seeded simulation of a consumer group and its clients, with events in random order.
 
-Each client has in hand what it was told to use, hears the group's word late or never, gives up slowly, dies, stops,
-comes back. Targets are computed, installed late, or lost. After every event the group must be sound
-(`GroupStateMachine.check`, which is invariant 5, and what is said in `World.judge`); when the storm is over the group
-must come to rest with every partition of every subscribed topic in somebody's hand.
+Each client consumes the partitions that it was assigned. It may receive the group's responses late or never, revoke
+partitions slowly, crash, pause, and return. Target assignments are computed, and then installed late or lost.
+
+After every event, the invariants that `World.judge` checks must hold. Once the faults stop, the group must converge,
+with an owner for every partition of every subscribed topic.
 """
 
 import random
@@ -187,19 +188,19 @@ class World:
 
     def come_back(self) -> None:
         """A static member that is away returns, under its own id or under another."""
-        away = [one for one in self.group.members.values() if one.is_away]
+        away = [candidate for candidate in self.group.members.values() if candidate.is_away]
         if away:
             member = self.rng.choice(away)
             member_id = member.member_id if self.rng.random() < 0.3 else f"m{self.number()}"
             wishes = (member.topics, "".join(member.patterns)) if self.rng.random() < 0.7 else self.wishes()
             client = Client(member_id, member.instance_id, *wishes)
-            self.dead = [one for one in self.dead if one != member.member_id]
+            self.dead = [dead_id for dead_id in self.dead if dead_id != member.member_id]
             self.clients[member_id] = client
             self.step(self.join_of(client))
 
     def say_again_of_the_away(self) -> None:
         """Leaving and dying twice, and being fenced while away."""
-        away = [one.member_id for one in self.group.members.values() if one.is_away]
+        away = [member.member_id for member in self.group.members.values() if member.is_away]
         if away:
             name = self.rng.choice(away)
             events = [Leave(name, is_final=False), Leave(name), Gone(name), Fence(name)]
@@ -211,7 +212,7 @@ class World:
             client.is_stopped = not client.is_stopped
 
     def fence(self) -> None:
-        client = self.some(sorted(name for name, one in self.clients.items() if one.is_stopped))
+        client = self.some(sorted(name for name, candidate in self.clients.items() if candidate.is_stopped))
         if client is not None and client.member_id in self.group.members:
             self.step(Fence(client.member_id))
 
@@ -261,17 +262,19 @@ class World:
                     member.state = MemberState.STABLE
             self.group.target = {name: target - gone for name, target in self.group.target.items()}
             self.computed = [  # `group_log.load` also drops deleted partitions from a target that is installed later
-                Install(one.epoch, {name: target - gone for name, target in one.target.items()})
-                for one in self.computed
+                Install(install.epoch, {name: target - gone for name, target in install.target.items()})
+                for install in self.computed
             ]
             self.reload()
 
     def existing(self) -> Partitions:
-        return frozenset(one for ids in self.topics.values() for one in ids)
+        return frozenset(log_id for ids in self.topics.values() for log_id in ids)
 
     def tell_topics(self) -> None:
-        wanted = {name: self.wanted(one) for name, one in self.clients.items() if name in self.group.members}
-        self.step(TopicsChanged(self.existing(), wanted))
+        subscriptions = {
+            name: self.wanted(client) for name, client in self.clients.items() if name in self.group.members
+        }
+        self.step(TopicsChanged(self.existing(), subscriptions))
 
     def wait(self) -> None:
         self.now_ms += self.rng.choice([1, 50, 200, 700])
@@ -319,28 +322,33 @@ class World:
 
     def in_hand_problems(self) -> list[str]:
         """A client's hand holds what the group says, and no two hold the same. A fenced one has not heard yet."""
-        found, holders = [], dict[int, str]()
+        problems, holders = [], dict[int, str]()
         for name, client in self.clients.items():
             if name not in self.group.members:
                 continue
             if client.in_hand - self.group.members[name].owned:
-                found.append(f"{name} has {client.in_hand - self.group.members[name].owned} in hand unowned")
-            found += [f"{one} is in the hands of {name} and {holders[one]}" for one in client.in_hand & holders.keys()]
+                problems.append(f"{name} has {client.in_hand - self.group.members[name].owned} in hand unowned")
+            problems += [
+                f"{log_id} is in the hands of {name} and {holders[log_id]}"
+                for log_id in client.in_hand & holders.keys()
+            ]
             holders |= dict.fromkeys(client.in_hand, name)
-        return found
+        return problems
 
     def leaving_problems(self, event: Event, before: ConsumerGroupMember, after: ConsumerGroupMember) -> list[str]:
         """What stays in the target never leaves; what is to be given up leaves by the member's own word."""
         name, existing = after.member_id, self.existing()
         target = self.group.target.get(name, NONE)
-        found = [f"{name} lost {one}, which is its target" for one in (before.assigned - after.assigned) & target]
+        problems = [
+            f"{name} lost {log_id}, which is its target" for log_id in (before.assigned - after.assigned) & target
+        ]
         is_own_word = isinstance(event, Owns | Leave | Gone) and event.member_id == name
         if not is_own_word and not before.revoking & existing <= after.revoking:
-            found.append(f"{name} has not given up {before.revoking - after.revoking}")
+            problems.append(f"{name} has not given up {before.revoking - after.revoking}")
         away = after.is_away or before.is_away
         if not is_own_word and not away and not before.owned & existing <= after.owned:
-            found.append(f"{before.owned - after.owned} were taken from {name}")
-        return found
+            problems.append(f"{before.owned - after.owned} were taken from {name}")
+        return problems
 
     def note(self, event: Event, before: dict[str, ConsumerGroupMember]) -> None:
         subject = getattr(event, "member_id", None)
@@ -360,15 +368,15 @@ class World:
             self.calm_round()
         if self.group.state not in (GroupState.STABLE, GroupState.EMPTY) or self.group.next_deadline() is not None:
             raise self.violation(f"no rest: {self.group.state}")
-        owners = {one: name for name, client in self.clients.items() for one in client.in_hand}
+        owners = {log_id: name for name, client in self.clients.items() for log_id in client.in_hand}
         for client in self.clients.values():
             for topic in self.wanted(client):
                 if missing := {*self.topics.get(topic, ())} - owners.keys():
                     raise self.violation(f"nobody has {missing} of {topic}")
-        for one, name in owners.items():
-            wanted = self.group.members[name].subscribed_topics
-            if not any(one in ids for topic, ids in self.topics.items() if topic in wanted):
-                raise self.violation(f"{name} has {one}, which it does not want")
+        for owned_id, name in owners.items():
+            subscribed = self.group.members[name].subscribed_topics
+            if not any(owned_id in ids for topic, ids in self.topics.items() if topic in subscribed):
+                raise self.violation(f"{name} has {owned_id}, which it does not want")
 
     def calm_round(self) -> None:
         while self.dead:

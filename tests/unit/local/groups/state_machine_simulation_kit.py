@@ -33,7 +33,8 @@ class StopsTheWorld(GroupStateMachine):
     def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         did = super()._reconcile(member, owners, now_ms)
         if did and member.revoking:
-            member.revoking, member.assigned = member.owned, NONE
+            member.revoking = member.owned
+            member.assigned = NONE
         return did
 
 
@@ -76,7 +77,8 @@ class RemovesInSilence(GroupStateMachine):
     def _raise_epoch(self, now_ms: int) -> None:
         super()._raise_epoch(now_ms)
         if self._is_removing:
-            self.target_epoch, self.target_deadline_ms = self.epoch, None
+            self.target_epoch = self.epoch
+            self.target_deadline_ms = None
 
     _is_removing = False
 

@@ -1,4 +1,4 @@
-"""Groups and stores that nobody closed: the garbage collector may find them inside a commit, which holds WRITE."""
+"""Unclosed groups and stores: the garbage collector may finalize them during a commit, which holds the WRITE lock."""
 
 from pathlib import Path
 from typing import Any

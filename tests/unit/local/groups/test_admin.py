@@ -39,7 +39,10 @@ def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
 def test_partition_without_an_offset_has_no_lag(store: kafkalite.Store) -> None:
     store.admin.alter_offsets("g", {ZERO: 1})
     (info,) = store.admin.groups()
-    assert [(one.committed, one.end, one.lag) for one in info.partitions] == [(1, 2, 1), (None, 1, None)]
+    assert [(partition.committed, partition.end, partition.lag) for partition in info.partitions] == [
+        (1, 2, 1),
+        (None, 1, None),
+    ]
     assert (info.lag, store.admin.groups("g")) == (1, [info])
 
 
@@ -48,9 +51,10 @@ def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
     marker = control.encode(control.COMMIT, producer_id=5, producer_epoch=0, coordinator_epoch=0, timestamp_ms=1)
     engine_of(store).commit(Operation([Append(store.topic("t")._state.log_id(0), marker)]))
     store.admin.alter_offsets("g", {ZERO: 2, ONE: 1})
-    assert [(one.committed, one.end, one.lag) for one in describe_group(engine_of(store), "g").partitions] == [
-        (2, 3, 0), (1, 1, 0),
-    ]  # fmt: skip
+    assert [
+        (partition.committed, partition.end, partition.lag)
+        for partition in describe_group(engine_of(store), "g").partitions
+    ] == [(2, 3, 0), (1, 1, 0)]
     with store.consumer_group("g", "t") as group:
         assert group.lag() == {ZERO: 1, ONE: 0}  # as on Kafka, until the member's position has passed the marker
         assert list(group.records(until="end")) == []
@@ -65,9 +69,13 @@ def test_recreated_topic_does_not_inherit_offsets(store: kafkalite.Store) -> Non
     store.topic("u")
     store.admin.alter_offsets("g", {ZERO: 2, TopicPartition("u", 0): 0})
     store.delete_topic("t")
-    assert [one.topic for one in describe_group(engine_of(store), "g").partitions] == ["u"]
+    assert [partition.topic for partition in describe_group(engine_of(store), "g").partitions] == ["u"]
     store.topic("t").append(b"new")
-    assert all(one.committed is None for one in describe_group(engine_of(store), "g").partitions if one.topic == "t")
+    assert all(
+        partition.committed is None
+        for partition in describe_group(engine_of(store), "g").partitions
+        if partition.topic == "t"
+    )
 
 
 def test_share_groups_forget_a_deleted_topic(store: kafkalite.Store) -> None:
@@ -92,12 +100,12 @@ def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalit
         info = describe_group(engine_of(store), "g")
         (member,) = info.members
         assert (info.state, member.client_id, member.partitions) == ("Stable", "desk", (ZERO, ONE))
-        assert {one.owner for one in info.partitions} == {member.member_id}
+        assert {partition.owner for partition in info.partitions} == {member.member_id}
         for refused in (lambda: store.admin.alter_offsets("g", {ZERO: 0}), lambda: store.admin.delete_group("g")):
             with pytest.raises(GroupNotEmptyError, match=member.member_id):
                 refused()
     info = describe_group(engine_of(store), "g")
-    assert (info.state, info.members, {one.owner for one in info.partitions}) == ("Empty", (), {None})
+    assert (info.state, info.members, {partition.owner for partition in info.partitions}) == ("Empty", (), {None})
 
 
 def test_changes_of_several_offsets_are_one_commit_or_none(store: kafkalite.Store) -> None:
@@ -111,7 +119,10 @@ def test_changes_of_several_offsets_are_one_commit_or_none(store: kafkalite.Stor
 
 
 def progress(store: kafkalite.Store) -> list[tuple[int | None, int | None, int | None]]:
-    return [(one.committed, one.in_flight, one.lag) for one in describe_group(engine_of(store), "g").partitions]
+    return [
+        (partition.committed, partition.in_flight, partition.lag)
+        for partition in describe_group(engine_of(store), "g").partitions
+    ]
 
 
 def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) -> None:
@@ -124,7 +135,7 @@ def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) ->
         assert progress(store) == [(1, 1, 1), (0, 1, 1)]
         consumers, queue = store.admin.groups()
         assert (consumers.type, queue.type, queue.state, queue.lag) == ("Consumer", "Share", "Stable", 2)
-        assert [one.partitions for one in queue.members] == [(ZERO, ONE)]
+        assert [member.partitions for member in queue.members] == [(ZERO, ONE)]
     assert progress(store) == [(1, 0, 1), (0, 0, 1)]
     assert (describe_group(engine_of(store), "g").state, describe_group(engine_of(store), "g").members) == ("Empty", ())
 

@@ -1,4 +1,4 @@
-"""Assignors: Kafka's known results, and what must hold of every assignment."""
+"""Assignors: Kafka's known results, and the invariants of every assignment."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -24,12 +24,12 @@ def topics_of(**counts: int) -> dict[str, list[int]]:
 
 
 def names(assignment: Assignments, topics: Topics) -> Named:
-    name = {one: f"{topic}p{number}" for topic, ids in topics.items() for number, one in enumerate(ids)}
-    return {member: " ".join(sorted(name[one] for one in ids)) for member, ids in assignment.items()}
+    name = {log_id: f"{topic}p{number}" for topic, ids in topics.items() for number, log_id in enumerate(ids)}
+    return {member: " ".join(sorted(name[log_id] for log_id in ids)) for member, ids in assignment.items()}
 
 
 def ids(text: str, topics: Topics) -> frozenset[int]:
-    return frozenset(topics[one.rpartition("p")[0]][int(one.rpartition("p")[2])] for one in text.split())
+    return frozenset(topics[label.rpartition("p")[0]][int(label.rpartition("p")[2])] for label in text.split())
 
 
 def made(strategy: str, topics: Topics, **members: str) -> Named:
@@ -90,7 +90,8 @@ def test_mixed_topics_as_kafka(strategy: str) -> None:
 
 
 def test_range_static_members_and_a_dynamic_one_as_kafka() -> None:
-    topics, everything = topics_of(t1=5, t2=4), "t1 t2"
+    topics = topics_of(t1=5, t2=4)
+    everything = "t1 t2"
     expected = {"c1": "t1p0 t1p1 t2p0", "c2": "t1p2 t2p1", "c3": "t1p3 t2p2", "c4": "t1p4 t2p3"}
     members = {"c4": everything, "c3": f"{everything}//i3", "c1": f"{everything}//i1", "c2": f"{everything}//i2"}
     assert made("range", topics, **members) == expected
@@ -100,7 +101,7 @@ def test_range_co_partitions_topics_with_as_many_partitions() -> None:
     topics = topics_of(clicks=7, orders=7)
     for text in made("range", topics, a="clicks orders", b="clicks orders", c="clicks orders").values():
         parts = text.split()
-        assert [one.replace("clicks", "orders") for one in parts if "clicks" in one] == parts[len(parts) // 2 :]
+        assert [label.replace("clicks", "orders") for label in parts if "clicks" in label] == parts[len(parts) // 2 :]
 
 
 def test_roundrobin_static_members_keep_theirs_under_other_member_ids_as_kafka() -> None:
@@ -120,7 +121,8 @@ def test_roundrobin_differing_subscriptions_as_kafka() -> None:
 
 @pytest.mark.parametrize("strategy", STICKY)
 def test_sticky_first_example_of_kafka(strategy: str) -> None:
-    topics, everything = topics_of(t0=2, t1=2, t2=2, t3=2), "t0 t1 t2 t3"
+    topics = topics_of(t0=2, t1=2, t2=2, t3=2)
+    everything = "t0 t1 t2 t3"
     first = made(strategy, topics, c0=everything, c1=everything, c2=everything)
     assert first == {"c0": "t0p0 t1p1 t3p0", "c1": "t0p1 t2p0 t3p1", "c2": "t1p0 t2p1"}
     without = made(strategy, topics, c0=f"{everything}/{first['c0']}", c2=f"{everything}/{first['c2']}")
@@ -149,33 +151,33 @@ def test_sticky_quotas_as_kafka(
     strategy: str, counts: tuple[int, int], before: tuple[str, ...], after: tuple[str, ...]
 ) -> None:
     topics = topics_of(t1=counts[0], t2=counts[1])
-    found = made(strategy, topics, **{f"c{number}": f"t1 t2/{owned}" for number, owned in enumerate(before)})
-    assert tuple(found.values()) == after
+    assignment = made(strategy, topics, **{f"c{number}": f"t1 t2/{owned}" for number, owned in enumerate(before)})
+    assert tuple(assignment.values()) == after
 
 
 def test_sticky_revokes_evenly_across_topics_as_kafka() -> None:
     topics = topics_of(t1=12, t2=12)
     everything = ("t1", "t2")
-    found: Assignments = {"c1": frozenset(topics["t1"] + topics["t2"])}
+    assignment: Assignments = {"c1": frozenset(topics["t1"] + topics["t2"])}
     for members, count in [(("c1", "c2"), 6), (("c1", "c2", "c3", "c4"), 3), (("c3", "c4"), 6)]:
-        wants = {name: MemberSubscription(everything, found.get(name, frozenset())) for name in members}
-        found = assign("sticky", wants, topics)
-        assert {len(owned.intersection(ids)) for owned in found.values() for ids in topics.values()} == {count}
+        wants = {name: MemberSubscription(everything, assignment.get(name, frozenset())) for name in members}
+        assignment = assign("sticky", wants, topics)
+        assert {len(owned.intersection(ids)) for owned in assignment.values() for ids in topics.values()} == {count}
 
 
 def test_sticky_moves_along_a_third_member_when_there_is_no_other_way() -> None:
     topics = topics_of(a=3, b=1)
     # `full` can give only of a, `empty` takes only of b: the one between takes of a and gives b away.
-    found = made("sticky", topics, full="a/ap0 ap1", between="a b/ap2 bp0", empty="b")
-    assert found == {"full": "ap0 ap1", "between": "ap2", "empty": "bp0"}
-    found = made("sticky", topics, full="a/ap0 ap1 ap2", between="a b/bp0", empty="b")
-    assert found == {"full": "ap0 ap1", "between": "ap2", "empty": "bp0"}
+    assignment = made("sticky", topics, full="a/ap0 ap1", between="a b/ap2 bp0", empty="b")
+    assert assignment == {"full": "ap0 ap1", "between": "ap2", "empty": "bp0"}
+    assignment = made("sticky", topics, full="a/ap0 ap1 ap2", between="a b/bp0", empty="b")
+    assert assignment == {"full": "ap0 ap1", "between": "ap2", "empty": "bp0"}
 
 
 def test_sticky_gives_a_newcomer_no_more_than_its_share_at_once() -> None:
     """It would have to be moved on, and something else for it."""
-    found = made("sticky", topics_of(t=5), m0="t", m1="t/tp0 tp1 tp2 tp3", m2="t", m3="t")
-    assert found == {"m0": "tp4", "m1": "tp0 tp1", "m2": "tp3", "m3": "tp2"}
+    assignment = made("sticky", topics_of(t=5), m0="t", m1="t/tp0 tp1 tp2 tp3", m2="t", m3="t")
+    assert assignment == {"m0": "tp4", "m1": "tp0 tp1", "m2": "tp3", "m3": "tp2"}
 
 
 # Properties
@@ -183,9 +185,9 @@ def test_sticky_gives_a_newcomer_no_more_than_its_share_at_once() -> None:
 
 def balance_problem(assignment: Assignments, wants: Mapping[str, MemberSubscription], topics: Topics) -> str | None:
     """A path along which a member could give to one that has two less."""
-    topic_of = {one: topic for topic, ids in topics.items() for one in ids}
+    topic_of = {log_id: topic for topic, ids in topics.items() for log_id in ids}
     gives = {
-        giver: {taker for one in owned for taker in wants if topic_of[one] in wants[taker].topics}
+        giver: {taker for log_id in owned for taker in wants if topic_of[log_id] in wants[taker].topics}
         for giver, owned in assignment.items()
     }
     for start in wants:
@@ -206,7 +208,7 @@ def worlds(draw: st.DrawFn, equal: bool = False) -> tuple[dict[str, MemberSubscr
     topics = topics_of(**draw(COUNTS))
     subscription = st.frozensets(st.sampled_from([*topics, "absent"]))
     same = draw(subscription)
-    everything = [one for ids in topics.values() for one in ids]
+    everything = [log_id for ids in topics.values() for log_id in ids]
     owned = st.frozensets(st.sampled_from(everything)) if everything else st.just(frozenset[int]())
     wants = {}
     left = frozenset(everything)
@@ -230,11 +232,11 @@ def test_every_partition_goes_to_one_subscriber(
     wants, topics = world
     assignment = ASSIGNORS[strategy](wants, topics)
     assert assignment.keys() == wants.keys()
-    given_out = Counter(one for owned in assignment.values() for one in owned)
+    given_out = Counter(log_id for owned in assignment.values() for log_id in owned)
     subscribed = {topic for member in wants.values() for topic in member.topics}
-    assert given_out == Counter(one for topic in subscribed for one in topics.get(topic, ()))
+    assert given_out == Counter(log_id for topic in subscribed for log_id in topics.get(topic, ()))
     for member, owned in assignment.items():
-        assert owned <= {one for topic in wants[member].topics for one in topics.get(topic, ())}
+        assert owned <= {log_id for topic in wants[member].topics for log_id in topics.get(topic, ())}
     assert assignment == ASSIGNORS[strategy](dict(reversed(wants.items())), dict(reversed(topics.items())))
 
 
@@ -267,7 +269,7 @@ def test_sticky_moves_no_more_than_balance_demands(
     assignment = assign("sticky", wants, topics)
     counts = sorted(map(len, assignment.values()))
     assert counts[-1] - counts[0] <= 1
-    valid = {one for topic in wants["m0"].topics for one in topics.get(topic, ())}
+    valid = {log_id for topic in wants["m0"].topics for log_id in topics.get(topic, ())}
     # The most that can be kept: those who own most get the larger quotas.
     owned = sorted((len(member.owned & valid) for member in wants.values()), reverse=True)
     kept = sum(len(assignment[name] & member.owned) for name, member in wants.items())
@@ -283,8 +285,8 @@ def test_sticky_a_member_that_leaves_moves_its_own_partitions_only(
     before = assign("sticky", wants, topics)
     left = data.draw(st.sampled_from(sorted(wants)))
     stay = {
-        name: MemberSubscription(one.topics, before[name], one.instance_id)
-        for name, one in wants.items()
+        name: MemberSubscription(subscription.topics, before[name], subscription.instance_id)
+        for name, subscription in wants.items()
         if name != left
     }
     after = assign("sticky", stay, topics)
@@ -298,10 +300,13 @@ def test_sticky_a_member_that_joins_moves_what_it_gets_and_nothing_else(
 ) -> None:
     wants, topics = world
     before = assign("sticky", wants, topics)
-    grown = {name: MemberSubscription(one.topics, before[name], one.instance_id) for name, one in wants.items()}
+    grown = {
+        name: MemberSubscription(subscription.topics, before[name], subscription.instance_id)
+        for name, subscription in wants.items()
+    }
     grown["new"] = MemberSubscription(wants["m0"].topics)
     after = assign("sticky", grown, topics)
-    moved = {one for name in wants for one in before[name] - after[name]}
+    moved = {log_id for name in wants for log_id in before[name] - after[name]}
     assert moved == after["new"]
     assert len(moved) == min(map(len, after.values()))
 
@@ -317,7 +322,7 @@ def test_unknown_assignor_error_suggests_the_closest_name() -> None:
 
 
 def first_takes_all(wants: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
-    return {min(wants): frozenset(one for ids in topics.values() for one in ids)}
+    return {min(wants): frozenset(log_id for ids in topics.values() for log_id in ids)}
 
 
 def test_custom_assignor_is_named_by_module_and_qualname() -> None:

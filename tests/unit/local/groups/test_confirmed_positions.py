@@ -1,11 +1,12 @@
-"""The one subtle rule of member files, tried in every order of events of a small model.
+"""A model check of the rule for committing offsets from member files, over every order of events.
 
-A member notes confirmed positions in its own file, without a lock. Others read that file under WRITE, and commit from
-it. The background thread commits the positions of its own member only while that member has applied the group's latest
-epoch: else a partition may have been another's meanwhile, and the file says where this member was before.
+A member records its confirmed positions in its own file, without a lock. Other members read that file under the WRITE
+lock, and commit from it. The background thread commits its own member's positions only if that member has applied the
+latest group epoch. Otherwise another member may have owned a partition in the meantime, and the position in the file
+would be stale.
 
-The model: two members, two partitions with `END` records each. A step is what happens at once: under WRITE, or one
-store into the file.
+The model has two members, and two partitions with `END` records each. A step is one atomic action: either the work done
+under the WRITE lock, or a single write to the file.
 """
 
 from collections.abc import Iterator
@@ -83,14 +84,14 @@ def rebalance(world: World) -> World:
     there = [name for name in (0, 1) if world.members[name].is_there]
     world = replace(world, epoch=world.epoch + 1)
     for partition in PARTITIONS:
-        owner, wanted = world.owners[partition], there[partition % len(there)] if there else -1
-        if owner == wanted:
+        owner, target = world.owners[partition], there[partition % len(there)] if there else -1
+        if owner == target:
             continue
         if owner >= 0 and world.members[owner].is_there:
             if world.members[owner].in_flight == partition:
                 continue
             world = commit_forward(world, owner, partition)
-        world = replace(world, owners=put(world.owners, partition, wanted))
+        world = replace(world, owners=put(world.owners, partition, target))
     return world
 
 
@@ -207,6 +208,6 @@ def test_no_record_is_skipped_or_repeated_and_no_offset_rewound() -> None:
 
 
 def test_without_the_rule_an_offset_is_rewound() -> None:
-    found = first_wrong(has_rule=False)
-    assert found is not None
-    assert "another was there" in found[0]
+    counterexample = first_wrong(has_rule=False)
+    assert counterexample is not None
+    assert "another was there" in counterexample[0]

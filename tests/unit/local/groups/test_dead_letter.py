@@ -55,7 +55,7 @@ def test_dead_letter_has_the_raw_bytes_and_the_error(store: Store, spoiled: Topi
     letters = list(dead.read())
     assert [(letter.key, letter.value) for letter in letters[:3]] == [(b"b", b"{"), (b"c", b"{"), (b"e", b"{")]
     told = [{name.removeprefix("_dlq.errors."): text for name, text in letter.headers} for letter in letters]
-    assert [one["offset"] for one in told] == [b"1", b"2", b"4", b"5", b"7"]
+    assert [error_headers["offset"] for error_headers in told] == [b"1", b"2", b"4", b"5", b"7"]
     assert (told[0]["topic"], told[0]["partition"], told[0]["group"]) == (b"t", b"0", b"g")
     assert (told[0]["message"] or b"").startswith(b"cannot be decoded: b'{' cannot be read as")
 

@@ -14,7 +14,7 @@ FIRST = TopicPartition("t", 0)
 
 def left(store: kafkalite.Store) -> set[str]:
     store.compact()
-    return {one.group_id for one in store.admin.groups()}
+    return {info.group_id for info in store.admin.groups()}
 
 
 def test_offsets_are_kept_by_default(open_store: Open, tmp_path: Path, manual_clock: ManualClock) -> None:

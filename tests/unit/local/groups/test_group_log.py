@@ -26,9 +26,9 @@ NOW_MS = 1_000
 def loaded(store: Store, group_id: str = "g") -> LoadedGroup:
 
     def read(snapshot: Snapshot) -> LoadedGroup:
-        found = load(snapshot, group_id, engine_of(store).member_files)
-        found.changes()  # reads the topics that it needs while it can
-        return found
+        stored = load(snapshot, group_id, engine_of(store).member_files)
+        stored.changes()  # reads the topics that it needs while it can
+        return stored
 
     return engine_of(store).read(read)
 
@@ -38,10 +38,10 @@ def stepped(store: Store, *events: Any, group_id: str = "g") -> list[bytes]:
     keys: list[bytes] = []
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        found = load(snapshot, group_id, engine_of(store).member_files)
+        stored = load(snapshot, group_id, engine_of(store).member_files)
         for event in events:
-            found.group.step(event, NOW_MS)
-        records = found.changes()
+            stored.group.step(event, NOW_MS)
+        records = stored.changes()
         keys[:] = [key for key, _ in records]
         return [Append(OFFSETS_LOG, internal_logs.batch_of(records))] if records else []
 
@@ -63,9 +63,9 @@ def facts(group: GroupStateMachine) -> dict[str, Any]:
 
 
 def test_unknown_group_loads_as_empty(store: Store) -> None:
-    found = loaded(store)
-    assert (found.group.epoch, found.group.members, found.raw) == (0, {}, {})
-    assert found.changes() == []
+    stored = loaded(store)
+    assert (stored.group.epoch, stored.group.members, stored.raw) == (0, {}, {})
+    assert stored.changes() == []
 
 
 @pytest.mark.parametrize("fields", [{}, {"patterns": ("t.*", "u"), "instance_id": "i"}, {"assignors": ()}])
@@ -74,15 +74,15 @@ def test_group_state_round_trips(store: Store, fields: dict[str, Any]) -> None:
     stepped(store, join("a", **fields), join("b", assignors=fields.get("assignors", ("range",))))
     group = loaded(store).group
     stepped(store, Install(group.epoch, {"a": frozenset(logs[:2]), "b": frozenset(logs[2:])}))
-    found = loaded(store).group
-    assert violations(found) == []
-    assert {name: member.assigned for name, member in found.members.items()} == {
+    reloaded = loaded(store).group
+    assert violations(reloaded) == []
+    assert {name: member.assigned for name, member in reloaded.members.items()} == {
         "a": frozenset(logs[:2]),
         "b": frozenset(logs[2:]),
     }
-    assert found.members["a"].instance_id == fields.get("instance_id")
-    assert "|".join(found.members["a"].patterns) == "|".join(fields.get("patterns", ()))
-    assert facts(found) == facts(loaded(store).group)
+    assert reloaded.members["a"].instance_id == fields.get("instance_id")
+    assert "|".join(reloaded.members["a"].patterns) == "|".join(fields.get("patterns", ()))
+    assert facts(reloaded) == facts(loaded(store).group)
 
 
 def test_unchanged_records_are_not_written(store: Store) -> None:
@@ -98,10 +98,10 @@ def test_a_member_that_left_leaves_nothing_behind(store: Store) -> None:
     stepped(store, join("a"), join("b"))
     stepped(store, Leave("a", is_final=True))
     stepped(store, Leave("b", is_final=True))
-    found = loaded(store)
-    assert found.group.members == {}
-    assert found.group.epoch == found.group.target_epoch > 0
-    assert len(found.raw) == 3, "the group's epoch, its target's, and the topics it met"
+    stored = loaded(store)
+    assert stored.group.members == {}
+    assert stored.group.epoch == stored.group.target_epoch > 0
+    assert len(stored.raw) == 3, "the group's epoch, its target's, and the topics it met"
 
 
 def test_deleted_partitions_have_no_owner(store: Store) -> None:
@@ -137,19 +137,19 @@ def test_topics_translate_both_ways(store: Store) -> None:
 def test_groups_with_a_common_prefix_are_separate(store: Store, name: str) -> None:
     topic = filled(store)
     names = {name, "g", "gg", "G"}
-    for each in sorted(names):
-        with store.consumer_group(each, topic) as group:
-            group.commit({TopicPartition("t", 0): len(each) % 5 + 1})
+    for group_id in sorted(names):
+        with store.consumer_group(group_id, topic) as group:
+            group.commit({TopicPartition("t", 0): len(group_id) % 5 + 1})
 
     def check(snapshot: Snapshot) -> None:
         assert groups(snapshot) == sorted(names)
-        for each in names:
-            found = committed(snapshot, each, "t", 0)
-            assert found is not None
+        for stored_id in names:
+            commit = committed(snapshot, stored_id, "t", 0)
+            assert commit is not None
 
     engine_of(store).read(check)
-    for each in names:
-        assert loaded(store, each).group.members == {}
+    for group_id in names:
+        assert loaded(store, group_id).group.members == {}
 
 
 def test_offsets_alone_make_a_group(store: Store) -> None:
@@ -170,6 +170,6 @@ def test_members_are_found_by_their_files(store: Store) -> None:
         same_group,
         other_group,
     ):
-        found = engine_of(store).read(members_of, engine_of(store).member_files.own)
-        assert {name: len(members) for name, members in found.items()} == {"g": 2, "h": 1}
+        members_by_group = engine_of(store).read(members_of, engine_of(store).member_files.own)
+        assert {name: len(members) for name, members in members_by_group.items()} == {"g": 2, "h": 1}
         assert engine_of(store).read(members_of, {"0123456789abcde"}) == {}

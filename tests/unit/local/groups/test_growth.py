@@ -25,40 +25,42 @@ THIRD = TopicPartition("t", 2)
 @pytest.mark.parametrize("topics", [["t"], [re.compile("t")]])
 def test_a_member_that_waits_takes_new_partitions_and_their_records(store: Store, topics: Any) -> None:
     topic = filled(store, 1)
-    with following(store.consumer_group("g", topics)) as found:
-        assert found.get(timeout=PATIENCE_S).partition == 0
+    with following(store.consumer_group("g", topics)) as received:
+        assert received.get(timeout=PATIENCE_S).partition == 0
         topic.alter(partitions=3)
         topic.append_many([b"a", b"b"], partition=2)
         topic.append(b"c", partition=1)
-        records = [found.get(timeout=PATIENCE_S) for _ in range(3)]
+        records = [received.get(timeout=PATIENCE_S) for _ in range(3)]
         assert [record.value for record in records if record.partition == 2] == [b"a", b"b"]
     assert [next_offset(store, at=at) for at in (FIRST, SECOND, THIRD)] == [1, 1, 2]
 
 
 def test_a_member_that_subscribed_first_takes_the_partitions_that_a_producer_asks_for(store: Store) -> None:
     store.topic("t")
-    with following(store.consumer_group("g", ["t"])) as found:
+    with following(store.consumer_group("g", ["t"])) as received:
         until(lambda: [group.state for group in store.admin.groups()] == ["Stable"], "the member has its partition")
         topic = store.topic("t", partitions=3)
         for number in range(3):
             topic.append(b"", partition=number)
-        assert {found.get(timeout=PATIENCE_S).partition for _ in range(3)} == {0, 1, 2}
+        assert {received.get(timeout=PATIENCE_S).partition for _ in range(3)} == {0, 1, 2}
 
 
 def test_new_partitions_are_assigned_without_interrupting_members(store: Store) -> None:
     topic, one_calls, other_calls = filled(store, 1, partitions=2), Calls(), Calls()
-    one, other = (store.consumer_group("g", topic, **calls.settings()) for calls in (one_calls, other_calls))
-    with one, other:
-        until(lambda: [one.poll(timeout=0), other.poll(timeout=0)] and len(other.assignment) == 1, "both have one")
-        had = [set(member.assignment) for member in (one, other)]
+    first, other = (store.consumer_group("g", topic, **calls.settings()) for calls in (one_calls, other_calls))
+    with first, other:
+        until(lambda: [first.poll(timeout=0), other.poll(timeout=0)] and len(other.assignment) == 1, "both have one")
+        had = [set(member.assignment) for member in (first, other)]
         one_calls.seen.clear()
         other_calls.seen.clear()
         topic.alter(partitions=6)
         until(
-            lambda: [m.poll(timeout=0) for m in (one, other)] and len(one.assignment) == len(other.assignment) == 3,
+            lambda: [m.poll(timeout=0) for m in (first, other)] and len(first.assignment) == len(other.assignment) == 3,
             "three each",
         )
-        assert [set(member.assignment) >= owned for member, owned in zip((one, other), had, strict=True)] == [True] * 2
+        assert [set(member.assignment) >= owned for member, owned in zip((first, other), had, strict=True)] == [
+            True
+        ] * 2
         assert {what for what, _ in one_calls.seen + other_calls.seen} == {"assigned"}
 
 
@@ -70,8 +72,8 @@ def test_added_partitions_start_at_the_beginning_regardless_of_auto_offset_reset
         assert list(group.records(until="end")) == []
         topic.alter(partitions=3)
         topic.append_many([b"a", b"b"], partition=2)
-        found = list(group.records(until=None, max_records=2, timeout=PATIENCE_S))
-        assert [(record.partition, record.value) for record in found] == [(2, b"a"), (2, b"b")]
+        records = list(group.records(until=None, max_records=2, timeout=PATIENCE_S))
+        assert [(record.partition, record.value) for record in records] == [(2, b"a"), (2, b"b")]
 
 
 def test_partitions_added_while_the_group_was_empty_start_at_the_beginning(store: Store) -> None:
@@ -142,7 +144,7 @@ def test_lag_and_ends_know_the_new_partitions(store: Store) -> None:
         list(group.records(until="end"))
         assert group.lag() == {FIRST: 0, SECOND: 0}
     (info,) = store.admin.groups()
-    assert [(one.partition, one.lag) for one in info.partitions] == [(0, 0), (1, 0)]
+    assert [(partition.partition, partition.lag) for partition in info.partitions] == [(0, 0), (1, 0)]
 
 
 # Transactions

@@ -48,10 +48,10 @@ class Other:
 
 @pytest.fixture
 def engine(tmp_path: Path, open_store: OpenStore) -> Iterator[Engine]:
-    found = engine_of(open_store(tmp_path / "s.klite", durability="none"))
-    own = found.member_files.create(new_name(), 1000)
-    yield found
-    found.member_files.end(own)
+    opened = engine_of(open_store(tmp_path / "s.klite", durability="none"))
+    own = opened.member_files.create(new_name(), 1000)
+    yield opened
+    opened.member_files.end(own)
 
 
 @pytest.fixture
@@ -173,7 +173,7 @@ def test_a_change_that_is_not_committed_yet_is_waited_for(
     store, stays, _ = pair
     member, steps = member_of(stays), []
     sound = member._step
-    monkeypatch.setattr(member, "_step", lambda *given: steps.append(given) or sound(*given))
+    monkeypatch.setattr(member, "_step", lambda *arguments: steps.append(arguments) or sound(*arguments))
     raise_epoch(stays, last_transaction(store) + 1000)  # not to be reached by the background thread
     assert len(stays.poll(timeout=0, max_records=1)) == 1
     assert len(steps) == 1
@@ -212,7 +212,8 @@ def test_refresh_records_the_deadline_and_is_retried_until_it_succeeds(
     pair: tuple[Store, Group, Group], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = member_of(pair[1])
-    member.deadline_ms, member.needs_refresh = 5, False
+    member.deadline_ms = 5
+    member.needs_refresh = False
     member.refresh()
     assert member.deadline_ms is None
     monkeypatch.setattr(member, "_ensure_target", lambda group: 1 / 0)

@@ -55,9 +55,9 @@ def test_regex_matches_new_topics(store: Store, topic: Topic[Any, Any]) -> None:
         assert [record.value for record in group.records(until="end")] == ["0", "1", "2", "3", "4", "5"]
         filled(store, 2, partitions=2, name="other")
         filled(store, 2, partitions=2, name="t2")
-        found = list(group.records(until=None, max_records=4, timeout=PATIENCE_S))
-        assert Counter(record.topic for record in found) == {"t2": 4}
-        assert [record.value for record in found].count("1") == 2
+        records = list(group.records(until=None, max_records=4, timeout=PATIENCE_S))
+        assert Counter(record.topic for record in records) == {"t2": 4}
+        assert [record.value for record in records].count("1") == 2
         assert {partition.topic for partition in group.assignment} == {"t", "t2"}
 
 
@@ -83,8 +83,8 @@ def test_recreated_topic_is_read_from_the_beginning(store: Store, topic: Topic[A
         until(lambda: group.poll(timeout=0.01) == [] and len(group.assignment) == 1, "a deleted topic goes")
         assert group.committed() == {TopicPartition("u", 0): 1}
         filled(store, 2)
-        found = list(group.records(until=None, max_records=2, timeout=PATIENCE_S))
-        assert [(record.topic, record.offset) for record in found] == [("t", 0), ("t", 1)]
+        records = list(group.records(until=None, max_records=2, timeout=PATIENCE_S))
+        assert [(record.topic, record.offset) for record in records] == [("t", 0), ("t", 1)]
     with store.consumer_group("g", ["t"]) as group:
         assert group.committed() == {FIRST: 2}
 
@@ -132,8 +132,8 @@ def test_two_members_in_one_thread_share_partitions(store: Store) -> None:
     topic = filled(store, 5, partitions=2)
     with store.consumer_group("g", topic) as one_member, store.consumer_group("g", topic) as other:
         assert len(other.assignment) == 1
-        found = [*one_member.records(until="end"), *other.records(until="end")]
-        assert Counter((record.partition, record.offset) for record in found) == Counter(
+        records = [*one_member.records(until="end"), *other.records(until="end")]
+        assert Counter((record.partition, record.offset) for record in records) == Counter(
             itertools.product(range(2), range(5))
         )
         assert sorted(itertools.chain(*one_member.members().values())) == [FIRST, SECOND]
@@ -166,8 +166,8 @@ def test_threads_share_every_record_once(store: Store) -> None:
     def member(mine: list[tuple[int, int]]) -> None:
         try:
             with store.consumer_group("g", topic) as group:
-                found = group.records(until="end", timeout=PATIENCE_S)
-                mine += [(record.partition, record.offset) for record in found]
+                records = group.records(until="end", timeout=PATIENCE_S)
+                mine += [(record.partition, record.offset) for record in records]
         except BaseException as error:
             failures.append(error)
 
@@ -493,7 +493,7 @@ def test_a_topic_is_deleted_while_its_partitions_are_assigned(store: Store) -> N
     def delete_meanwhile(members: Mapping[str, Any], topics: Mapping[str, range]) -> dict[str, set[int]]:
         if "gone" in topics:
             store.delete_topic("gone")
-        return {name: {one for some in topics.values() for one in some} for name in members}
+        return {name: {partition for partitions in topics.values() for partition in partitions} for name in members}
 
     with store.consumer_group("g", re.compile(r"t|gone"), partition_assignment_strategy=delete_meanwhile) as group:
         assert [record.value for record in group.records(until="end")] == [b"kept"]
@@ -552,20 +552,22 @@ def test_callbacks_report_assigned_and_revoked_partitions(store: Store) -> None:
         with store.consumer_group("g", topic, **other_calls.settings()) as other:
             assert other_calls.seen == []  # nobody is called outside of his own calls
             member.poll(timeout=0)
-            (given,) = [partition for partition in (FIRST, SECOND) if partition not in member.assignment]
-            assert one_calls.seen[1:] == [("revoked", [given])]
+            (revoked,) = [partition for partition in (FIRST, SECOND) if partition not in member.assignment]
+            assert one_calls.seen[1:] == [("revoked", [revoked])]
             other.poll(timeout=0)
-            assert other_calls.seen == [("assigned", [given])]
-        assert other_calls.seen[1:] == [("revoked", [given])]
+            assert other_calls.seen == [("assigned", [revoked])]
+        assert other_calls.seen[1:] == [("revoked", [revoked])]
         member.poll(timeout=0)
-        assert one_calls.seen[2:] == [("assigned", [given])]
+        assert one_calls.seen[2:] == [("assigned", [revoked])]
     assert one_calls.seen[3:] == [("revoked", [FIRST, SECOND])]
 
 
 def test_revoked_partitions_are_committed_before_on_revoked(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[int | None] = []
     topic = filled(store, partitions=2)
-    with store.consumer_group("g", topic, on_revoked=lambda one, _: seen.append(one.committed().get(SECOND))) as group:
+    with store.consumer_group(
+        "g", topic, on_revoked=lambda member, _: seen.append(member.committed().get(SECOND))
+    ) as group:
         monkeypatch.setattr(membership(group), "commit_confirmed", lambda: True)  # the background thread's
         assert [len(group.poll(timeout=0)) for _ in range(3)] == [6, 6, 0]
         with store.consumer_group("g", topic):
@@ -597,12 +599,12 @@ def test_on_assigned_may_seek(store: Store, topic: Topic[Any, Any]) -> None:
 
 
 def test_a_callback_that_asks_for_records_where_there_are_none_gets_none(store: Store) -> None:
-    topic, found = store.topic("t", partitions=2), []
-    with store.consumer_group("g", topic, on_assigned=lambda group, _: found.append(group.poll(timeout=0))) as group:
+    topic, polled = store.topic("t", partitions=2), []
+    with store.consumer_group("g", topic, on_assigned=lambda group, _: polled.append(group.poll(timeout=0))) as group:
         with store.consumer_group("g", topic):
             group.poll(timeout=0)
         group.poll(timeout=0)
-    assert found == [[], []]
+    assert polled == [[], []]
 
 
 def test_a_callback_that_raises_on_entry_leaves_no_member(store: Store, topic: Topic[Any, Any]) -> None:
@@ -678,8 +680,8 @@ def test_partition_returned_by_another_members_step_keeps_its_position(store: St
                 pass
 
         with patch.object(group._member, "_release", give_up_slowly):
-            while found := group.poll(timeout=0):
-                seen += found
+            while records := group.poll(timeout=0):
+                seen += records
     assert len(seen) == 10
 
 

@@ -275,7 +275,10 @@ def test_assignor_receives_the_target_and_not_the_current_assignment() -> None:
     """A move that is under way is not undone by the next target."""
     group = group_of(a=parts(1, 2), b=parts())
     retarget(group, a=parts(1), b=parts(2))
-    assert {name: one.owned for name, one in group.subscriptions().items()} == {"a": parts(1), "b": parts(2)}
+    assert {name: subscription.owned for name, subscription in group.subscriptions().items()} == {
+        "a": parts(1),
+        "b": parts(2),
+    }
 
 
 @pytest.mark.parametrize(
@@ -317,7 +320,7 @@ def test_loading_gives_members_without_a_deadline_one_more_interval() -> None:
     target = {"a": parts(), "b": parts(1), "c": parts(), "d": parts(), "left long ago": parts(7)}
     group = GroupStateMachine.load("g", 5, 4, members, target, now_ms=10_000)
     assert violations(group) == []
-    deadlines = {one.member_id: one.deadline_ms for one in group.members.values()}
+    deadlines = {member.member_id: member.deadline_ms for member in group.members.values()}
     assert deadlines == {"a": 10_500, "b": None, "c": 10_200, "d": 9_000}
     assert group.target_deadline_ms == 10_000 + TARGET_TIMEOUT_MS
     assert group.next_deadline() == 9_000
@@ -348,7 +351,7 @@ def test_empty_group_is_loaded_with_its_epoch_and_no_deadline() -> None:
         (lambda group: group.target.update(a=parts(1, 8)), "a: waits for 8, which nobody has"),
         (lambda group: group.target.update(x=parts()), "the target of epoch 2 is not of this group at 2"),
         (
-            lambda group: [setattr(one, "instance_id", "A") for one in group.members.values()],
+            lambda group: [setattr(member, "instance_id", "A") for member in group.members.values()],
             "instance id A is used twice",
         ),
     ],

@@ -24,14 +24,14 @@ def spoiled(store: Store) -> Topic[Any, Any]:
 
 def collected(records: Iterator[Any]) -> list[Any]:
     """Values, and in the place of bad records their offsets as strings."""
-    found: list[Any] = []
+    received: list[Any] = []
     while True:
         try:
-            found.append(next(records).value)
+            received.append(next(records).value)
         except StopIteration:
-            return found
+            return received
         except DeserializationError as error:
-            found.append(f"bad {error.record and error.record.offset}")
+            received.append(f"bad {error.record and error.record.offset}")
 
 
 def test_iteration_continues_after_an_undecodable_record(store: Store, spoiled: Topic[Any, Any]) -> None:
@@ -42,13 +42,13 @@ def test_iteration_continues_after_an_undecodable_record(store: Store, spoiled: 
 
 def test_new_loop_continues_after_the_record_that_raised(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
-        found: list[Any] = []
+        received: list[Any] = []
         for position in (1, 3):
             with pytest.raises(DeserializationError, match=r"the next record.*on_error='skip', or dead_letter=TOPIC"):
-                found.extend(record.value for record in group.records(until="end"))
+                received.extend(record.value for record in group.records(until="end"))
             assert group.position() == {FIRST: position}
         assert [record.value for record in group.records(until="end")] == [5]
-        assert found == [1, 3]
+        assert received == [1, 3]
         group.seek(FIRST, 1)
         with pytest.raises(DeserializationError):
             one(group)
@@ -82,16 +82,16 @@ def test_max_records_and_batches_survive_raising(store: Store, spoiled: Topic[An
 def test_partial_poll_loses_no_record_after_a_bad_one(store: Store) -> None:
     store.topic("t").append_many([b"0", b"{", b"2", b"3", b"4"])
     with store.consumer_group("g", store.topic("t", value=kafkalite.JSON), on_error="skip") as group:
-        found = [[record.value for record in group.poll(timeout=0, max_records=3)] for _ in range(3)]
-    assert found == [[0], [2, 3, 4], []]
+        polls = [[record.value for record in group.poll(timeout=0, max_records=3)] for _ in range(3)]
+    assert polls == [[0], [2, 3, 4], []]
 
 
 def test_poll_raises_the_bad_record_in_its_place(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
-        found: list[Any] = []
+        polls: list[Any] = []
         for _ in range(6):
             try:
-                found.append([record.value for record in group.poll(timeout=0)])
+                polls.append([record.value for record in group.poll(timeout=0)])
             except DeserializationError as error:
-                found.append(error.record and error.record.offset)
-        assert found == [[1], 1, [3], 3, [5], []]
+                polls.append(error.record and error.record.offset)
+        assert polls == [[1], 1, [3], 3, [5], []]

@@ -45,21 +45,21 @@ def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]
         attributes = chance.choice((0,) * 20 + (LOG_APPEND_TIME, NO_TIMESTAMPS, NO_TIMESTAMPS))
         stamps = [-1 if attributes == NO_TIMESTAMPS else chance.randrange(10**6) for _ in deltas]
         keys = [chance.choice((None, b"", b"key")) for _ in deltas]
-        values = [chance.choice((None, b"", b"%d" % (end + one), b"%d" % end * 100)) for one in deltas]
+        values = [chance.choice((None, b"", b"%d" % (end + delta), b"%d" % end * 100)) for delta in deltas]
         headers: list[Any] = [chance.choice(((), (), (("h", None), ("i", b"1")))) for _ in deltas]
         sealed = (v2_batches.encode if chance.random() < 0.1 else native.encode)(
             values,
             keys=None if keys == [None] * count else keys,
             base_timestamp=stamps[0],
             timestamp_deltas=[stamp - stamps[0] for stamp in stamps],
-            headers=[one or None for one in headers] if any(headers) else None,
+            headers=[record_headers or None for record_headers in headers] if any(headers) else None,
             offset_deltas=None if deltas == list(range(count)) else deltas,
             codec=chance.choice((compression.NONE, compression.ZSTD)),
             attributes=attributes,
         )
         put(engine, sealed)
         stamps = [max(stamps)] * count if attributes == LOG_APPEND_TIME else stamps
-        model += zip([end + one for one in deltas], stamps, keys, values, headers, strict=True)
+        model += zip([end + delta for delta in deltas], stamps, keys, values, headers, strict=True)
         end += deltas[-1] + 1
     return model, aborted
 

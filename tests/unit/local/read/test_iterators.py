@@ -1,4 +1,4 @@
-"""Iteration: every form of start and until against brute force, following, and what raising leaves. In each layout."""
+"""Iteration in each storage layout: `start` and `until` against a model, following, and the state after an error."""
 
 import os
 import random
@@ -80,8 +80,8 @@ def _position(choose: random.Random, log: Log) -> Any:
     if kind in (1, 2):
         zone = choose.choice([UTC, timezone(timedelta(hours=5, minutes=30))])
         return at(RECENT + choose.choice([-1, choose.randrange(400), choose.random() * 400, 400])).astimezone(zone)
-    some = choose.sample(range(4), choose.randrange(1, 5))
-    return {partition: choose.randrange(len(log[partition]) + 1) for partition in some}
+    partitions = choose.sample(range(4), choose.randrange(1, 5))
+    return {partition: choose.randrange(len(log[partition]) + 1) for partition in partitions}
 
 
 def _expected(log: Log, position: Any, *, is_start: bool) -> dict[int, int]:
@@ -109,14 +109,14 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
         expected = {
             (partition, offset) for partition, first in starts.items() for offset in range(first, ends[partition])
         }
-        found = [(record.partition, record.offset) for record in topic.read(start=start, until=until)]
-        assert set(found) == expected, (start, until)
-        assert len(found) == len(expected)
+        positions = [(record.partition, record.offset) for record in topic.read(start=start, until=until)]
+        assert set(positions) == expected, (start, until)
+        assert len(positions) == len(expected)
         assert [
             (batch.partition, offset) for batch in topic.batches(start=start, until=until) for offset in batch.offsets
-        ] == found
+        ] == positions
         for partition in range(4):
-            mine = [offset for number, offset in found if number == partition]
+            mine = [offset for number, offset in positions if number == partition]
             assert mine == sorted(mine)
             if partition in starts:
                 assert [record.offset for record in topic.read(partition, start=start, until=until)] == mine
@@ -151,8 +151,8 @@ def test_a_mapping_reads_only_the_partitions_that_it_names(store: Store) -> None
     topic = numbered(store, partitions=3, count=3)
     assert [(record.partition, record.offset) for record in topic.read(start={2: 1})] == [(2, 1), (2, 2)]
     assert list(topic.read(start={})) == []
-    found = topic.read(start={0: 2, 1: 0}, until={1: 1})
-    assert sorted((record.partition, record.offset) for record in found) == [(0, 2), (1, 0)]
+    records = topic.read(start={0: 2, 1: 0}, until={1: 1})
+    assert sorted((record.partition, record.offset) for record in records) == [(0, 2), (1, 0)]
 
 
 def test_a_timedelta_is_before_now(store: Store) -> None:
@@ -244,8 +244,8 @@ def test_end_is_fixed_at_the_call(store: Store) -> None:
 @pytest.mark.usefixtures("stored_batches")
 def test_partitions_take_turns_by_batch(store: Store) -> None:
     topic = numbered(store, partitions=3, count=4, per_batch=2)
-    found = [(record.partition, record.offset) for record in topic.read()]
-    assert found == [(0, 0), (0, 1), (1, 0), (1, 1), (2, 0), (2, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 2), (2, 3)]
+    positions = [(record.partition, record.offset) for record in topic.read()]
+    assert positions == [(0, 0), (0, 1), (1, 0), (1, 1), (2, 0), (2, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 2), (2, 3)]
 
 
 def test_a_long_partition_does_not_keep_the_short_ones_waiting(store: Store) -> None:
@@ -309,9 +309,9 @@ def test_a_record_is_read_by_name_and_its_time_is_aware(store: Store) -> None:
 @pytest.mark.parametrize(("n", "first"), [(0, 10), (1, 9), (3, 7), (10, 0), (11, 0), (10**9, 0)])
 def test_the_tail_is_the_last_records_of_each_partition(store: Store, n: int, first: int) -> None:
     topic = numbered(store, partitions=2, per_batch=4)
-    found = list(topic.tail(n))
+    records = list(topic.tail(n))
     for partition in range(2):
-        assert [record.offset for record in found if record.partition == partition] == list(range(first, 10))
+        assert [record.offset for record in records if record.partition == partition] == list(range(first, 10))
 
 
 def test_the_tail_is_of_ten_records_and_of_an_empty_topic_empty(store: Store) -> None:
@@ -343,12 +343,12 @@ def test_follower_receives_existing_and_new_records(store: Store) -> None:
 
 def test_a_follower_is_woken_by_another_thread(store: Store) -> None:
     topic = store.topic("t", partitions=3)
-    found: list[bytes | None] = []
+    received: list[bytes | None] = []
     woken = threading.Semaphore(0)
 
     def follow() -> None:
         for record in topic.read(until=None):
-            found.append(record.value)
+            received.append(record.value)
             woken.release()
             if record.value == b"last":
                 return
@@ -362,7 +362,7 @@ def test_a_follower_is_woken_by_another_thread(store: Store) -> None:
             assert woken.acquire(timeout=PATIENCE)
     topic.append(b"last")
     follower.join(PATIENCE)
-    assert found == [*expected, b"last"]
+    assert received == [*expected, b"last"]
 
 
 # Raising
@@ -455,8 +455,8 @@ def test_interrupted_follower_resumes(store: Store, monkeypatch: pytest.MonkeyPa
             with pytest.raises(_Interrupted):
                 next(following)
     topic.append(b"next")
-    found = next(following)
-    assert (found[0] if how == "by batch" else found).value == b"next"
+    result = next(following)
+    assert (result[0] if how == "by batch" else result).value == b"next"
 
 
 def test_a_reader_whose_topic_was_deleted_raises_again_and_does_not_just_end(store: Store) -> None:
@@ -504,9 +504,9 @@ def test_reading_while_another_thread_appends_sees_whole_prefixes(store: Store) 
     writer = threading.Thread(target=write)
     writer.start()
     while not is_over.is_set():
-        found = list(topic.read())
+        records = list(topic.read())
         for partition in range(2):
-            offsets = [record.offset for record in found if record.partition == partition]
+            offsets = [record.offset for record in records if record.partition == partition]
             assert offsets == list(range(len(offsets)))
     writer.join()
     assert len(list(topic.read())) == 240

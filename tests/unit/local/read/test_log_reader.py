@@ -1,4 +1,4 @@
-"""Reading batches: from any offset and time, only what is published, and what happens when bytes are not there."""
+"""`LogReader` starts at any offset or timestamp, reads only published batches, and handles missing data."""
 
 import errno
 from collections.abc import Iterator
@@ -27,9 +27,9 @@ pytestmark = pytest.mark.slow(wine=True)
 
 
 def offsets(engine: Engine, start: int, partition: int = 0) -> list[int]:
-    found = LogReader(engine, engine.topic("t"), partition, start)
+    batch_reader = LogReader(engine, engine.topic("t"), partition, start)
     read: list[int] = []
-    while (fetched := found.next_batch()) is not None:
+    while (fetched := batch_reader.next_batch()) is not None:
         read += fetched.columns.offsets
     return read
 
@@ -53,24 +53,24 @@ def test_reading_begins_with_the_batch_that_holds_the_offset(engine: Engine, top
 
 
 def test_reader_at_the_end_continues_after_an_append(engine: Engine, topic: TopicState) -> None:
-    found = LogReader(engine, topic, 0, 21)
-    assert not found.has_next()
-    assert found.next_batch() is None
+    batch_reader = LogReader(engine, topic, 0, 21)
+    assert not batch_reader.has_next()
+    assert batch_reader.next_batch() is None
     engine.commit(append(b"more"))
-    assert found.has_next()
-    fetched = found.next_batch()
+    assert batch_reader.has_next()
+    fetched = batch_reader.next_batch()
     assert fetched is not None
     assert list(fetched.columns.values) == [b"more"]
-    assert found.offset == 22
+    assert batch_reader.offset == 22
 
 
 def test_a_read_that_the_system_refuses_may_be_tried_again(engine: Engine, topic: TopicState) -> None:
-    found = LogReader(engine, topic, 0, 0)
+    batch_reader = LogReader(engine, topic, 0, 0)
     engine.journal._maps.clear()
     no_map = Kind("no map", ("read" if disk.MAPS_PIN_SPACE else "map").__eq__, errno.EMFILE, fails_reads=True)
     with Injector(no_map, 1), pytest.raises(StoreFullError, match="ulimit -n"):
-        found.next_batch()
-    fetched = found.next_batch()
+        batch_reader.next_batch()
+    fetched = batch_reader.next_batch()
     assert fetched is not None
     assert list(fetched.columns.offsets) == [0]
 
@@ -85,20 +85,20 @@ def test_only_what_is_published_is_read(engine: Engine, topic: TopicState) -> No
 
 
 def test_removed_offsets_are_out_of_range(engine: Engine, topic: TopicState) -> None:
-    found = LogReader(engine, topic, 0, 0)
+    batch_reader = LogReader(engine, topic, 0, 0)
     engine.commit(Operation([Append(CATALOG_LOG, catalog.batch_of([catalog.start_fact(LOG, 6)]))]))
     with pytest.raises(OffsetOutOfRangeError, match="the first one left is 6"):
-        found.next_batch()
+        batch_reader.next_batch()
     assert log_reader.bounds(engine, topic, [0]) == {0: (6, 21)}
     assert offsets(engine, 6) == list(range(6, 21))
     assert log_reader.offset_at(engine, topic, 0, 0) == 6
 
 
 def test_a_topic_deleted_under_a_reader(engine: Engine, topic: TopicState) -> None:
-    found = LogReader(engine, topic, 0, 0)
+    batch_reader = LogReader(engine, topic, 0, 0)
     catalog_changes.delete_topic(engine, "t")
     with pytest.raises(UnknownTopicError, match="deleted"):
-        found.next_batch()
+        batch_reader.next_batch()
 
 
 def test_a_damaged_batch_is_an_error_and_its_neighbors_are_read(path: Path) -> None:
@@ -119,10 +119,10 @@ def test_a_damaged_batch_is_an_error_and_its_neighbors_are_read(path: Path) -> N
 
 
 def test_moved_batch_is_looked_up_again(engine: Engine, topic: TopicState, monkeypatch: pytest.MonkeyPatch) -> None:
-    found = LogReader(engine, topic, 0, 0)
-    assert found.has_next()
-    found._rows = [row._replace(position=row.position + 8) for row in found._rows]
-    fetched = found.next_batch()
+    batch_reader = LogReader(engine, topic, 0, 0)
+    assert batch_reader.has_next()
+    batch_reader._rows = [row._replace(position=row.position + 8) for row in batch_reader._rows]
+    fetched = batch_reader.next_batch()
     assert fetched is not None
     assert list(fetched.columns.offsets) == [0]
 

@@ -1,4 +1,4 @@
-"""Isolation: what readers see of transactions over the wire, by hand-built batches and their control batches."""
+"""Isolation: what readers see of Kafka clients' transactions, using hand-built record batches and markers."""
 
 import itertools
 from datetime import UTC, datetime
@@ -31,8 +31,8 @@ HANGS = 60.0
 def encode(request: pytest.FixtureRequest) -> Encode:
     if request.param is v2_batches.encode:
         pytest.importorskip("crc32c")
-    found: Encode = request.param
-    return found
+    encoder: Encode = request.param
+    return encoder
 
 
 @pytest.fixture
@@ -55,79 +55,79 @@ def test_undecided_batch_hides_itself_and_later_batches(engine: Engine, topic: T
     engine.commit(append(b"before"))
     Wire(engine, encode, 5).send(b"open")
     engine.commit(append(b"behind"))
-    found = LogReader(engine, topic, 0, 0)
-    assert found.has_next()
-    assert read(found) == [b"before"]
-    assert found.offset == 1
-    assert not found.has_next()
-    assert found.next_batch() is None
+    reader = LogReader(engine, topic, 0, 0)
+    assert reader.has_next()
+    assert read(reader) == [b"before"]
+    assert reader.offset == 1
+    assert not reader.has_next()
+    assert reader.next_batch() is None
 
 
 def test_a_commit_shows_and_an_abort_hides(engine: Engine, topic: TopicState, encode: Encode) -> None:
-    one, two = Wire(engine, encode, 5), Wire(engine, encode, 6)
-    one.send(b"1a", b"1b")
-    two.send(b"2a")
+    first, second = Wire(engine, encode, 5), Wire(engine, encode, 6)
+    first.send(b"1a", b"1b")
+    second.send(b"2a")
     engine.commit(append(b"plain"))
-    one.send(b"1c")
-    two.end(control.ABORT)
+    first.send(b"1c")
+    second.end(control.ABORT)
     assert seen(engine, topic) == []
-    one.end(control.COMMIT)
+    first.end(control.COMMIT)
     assert seen(engine, topic) == [b"1a", b"1b", b"plain", b"1c"]
 
 
 def test_one_producers_transactions_are_decided_each_for_itself(
     engine: Engine, topic: TopicState, encode: Encode
 ) -> None:
-    one = Wire(engine, encode, 5)
+    producer = Wire(engine, encode, 5)
     for number, kind in enumerate([control.COMMIT, control.ABORT, control.ABORT, control.COMMIT]):
-        one.send(b"%d" % number)
-        one.send(b"%d" % number)
-        one.end(kind)
-    one.send(b"open")
+        producer.send(b"%d" % number)
+        producer.send(b"%d" % number)
+        producer.end(kind)
+    producer.send(b"open")
     assert seen(engine, topic) == [b"0", b"0", b"3", b"3"]
 
 
 def test_waiting_reader_continues_when_the_transaction_ends(engine: Engine, topic: TopicState, encode: Encode) -> None:
-    one, two = Wire(engine, encode, 5), Wire(engine, encode, 6)
-    found = LogReader(engine, topic, 0, 0)
-    one.send(b"1")
-    two.send(b"2")
-    assert read(found) == []
+    first, second = Wire(engine, encode, 5), Wire(engine, encode, 6)
+    reader = LogReader(engine, topic, 0, 0)
+    first.send(b"1")
+    second.send(b"2")
+    assert read(reader) == []
     engine.commit(append(b"3"))
-    assert not found.has_next()
-    two.end(control.COMMIT)
-    assert not found.has_next(), "the first one is open still"
-    one.end(control.ABORT)
-    assert found.has_next()
-    assert read(found) == [b"2", b"3"]
-    one.send(b"4")
-    assert not found.has_next() or found.next_batch() is None
-    one.end(control.COMMIT)
-    assert read(found) == [b"4"]
+    assert not reader.has_next()
+    second.end(control.COMMIT)
+    assert not reader.has_next(), "the first one is open still"
+    first.end(control.ABORT)
+    assert reader.has_next()
+    assert read(reader) == [b"2", b"3"]
+    first.send(b"4")
+    assert not reader.has_next() or reader.next_batch() is None
+    first.end(control.COMMIT)
+    assert read(reader) == [b"4"]
 
 
 def test_a_reader_that_begins_within_a_transaction(engine: Engine, topic: TopicState, encode: Encode) -> None:
-    one = Wire(engine, encode, 5)
-    one.send(b"0", b"1", b"2")
-    one.send(b"3")
-    found = LogReader(engine, topic, 0, 2)
-    assert read(found) == []
-    assert found.offset == 2
-    one.end(control.COMMIT)
-    assert read(found) == [b"0", b"1", b"2", b"3"], "batches are whole: what is before the offset is the caller's"
-    found.seek(0)
-    assert read(found) == [b"0", b"1", b"2", b"3"]
+    producer = Wire(engine, encode, 5)
+    producer.send(b"0", b"1", b"2")
+    producer.send(b"3")
+    reader = LogReader(engine, topic, 0, 2)
+    assert read(reader) == []
+    assert reader.offset == 2
+    producer.end(control.COMMIT)
+    assert read(reader) == [b"0", b"1", b"2", b"3"], "batches are whole: what is before the offset is the caller's"
+    reader.seek(0)
+    assert read(reader) == [b"0", b"1", b"2", b"3"]
 
 
 def test_read_uncommitted_sees_everything_at_once(engine: Engine, topic: TopicState, encode: Encode) -> None:
-    one = Wire(engine, encode, 5)
-    one.send(b"aborted")
-    one.end(control.ABORT)
-    one.send(b"open")
-    found = LogReader(engine, topic, 0, 0)
-    found.reads_committed = False
+    producer = Wire(engine, encode, 5)
+    producer.send(b"aborted")
+    producer.end(control.ABORT)
+    producer.send(b"open")
+    reader = LogReader(engine, topic, 0, 0)
+    reader.reads_committed = False
     values = []
-    while (fetched := found.next_batch()) is not None:
+    while (fetched := reader.next_batch()) is not None:
         if not fetched.envelope.is_control:
             values += fetched.columns.values
     assert values == [b"aborted", b"open"]
@@ -169,28 +169,28 @@ def test_the_rest_of_a_transaction_can_be_read_when_its_first_record_was_removed
 def test_without_transactions_nothing_is_read_ahead(engine: Engine, topic: TopicState) -> None:
     for number in range(5):
         engine.commit(append(b"%d" % number))
-    found = LogReader(engine, topic, 0, 0)
-    assert len(read(found)) == 5
-    assert found.markers is None
+    reader = LogReader(engine, topic, 0, 0)
+    assert len(read(reader)) == 5
+    assert reader.markers is None
 
 
 def test_topics_and_groups_see_what_is_committed(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
         engine = engine_of(store)
-        one = Wire(engine, encode, 5)
-        one.send(b"aborted")
-        one.end(control.ABORT)
+        producer = Wire(engine, encode, 5)
+        producer.send(b"aborted")
+        producer.end(control.ABORT)
         topic.append(b"plain")
-        one.send(b"committed")
-        one.end(control.COMMIT)
-        one.send(b"open")
+        producer.send(b"committed")
+        producer.end(control.COMMIT)
+        producer.send(b"open")
         topic.append(b"behind")
         assert [record.value for record in topic.read()] == [b"plain", b"committed"]
         with store.consumer_group("g", topic) as group:
-            found: list[Any] = group.poll(timeout=0) + group.poll(timeout=0) + group.poll(timeout=0)
-            assert [record.value for record in found] == [b"plain", b"committed"]
-        one.end(control.COMMIT)
+            records: list[Any] = group.poll(timeout=0) + group.poll(timeout=0) + group.poll(timeout=0)
+            assert [record.value for record in records] == [b"plain", b"committed"]
+        producer.end(control.COMMIT)
         assert [record.value for record in topic.read()] == [b"plain", b"committed", b"open", b"behind"]
         with store.consumer_group("g", topic) as group:
             assert [record.value for record in group.records(until="end")] == [b"open", b"behind"]
@@ -205,15 +205,15 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
     """An open transaction does not keep `until="end"` waiting, neither at its partition nor at another one."""
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t", partitions=2)
-        one = Wire(engine_of(store), encode, 5)
+        producer = Wire(engine_of(store), encode, 5)
         topic.append(b"before", partition=0)
-        one.send(b"open")
+        producer.send(b"open")
         topic.append(b"behind", partition=0)
         topic.append(b"other", partition=1)
 
         def to_the_end(group: kafkalite.ConsumerGroup[Any, Any]) -> list[Any]:
-            found = getattr(group, way)(until="end", timeout=HANGS)
-            flat = found if way == "records" else itertools.chain.from_iterable(found)
+            iterator = getattr(group, way)(until="end", timeout=HANGS)
+            flat = iterator if way == "records" else itertools.chain.from_iterable(iterator)
             return sorted((record.partition, record.value) for record in flat)
 
         with store.consumer_group("g", topic, isolation_level=level) as group:
@@ -223,7 +223,7 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
             held_back = [(0, b"behind"), (0, b"open")]
             rest = [] if level == "read_uncommitted" else held_back
             assert shown == sorted([(0, b"before"), (1, b"other"), *held_back[len(rest) :]])
-            one.end(control.COMMIT)
+            producer.end(control.COMMIT)
             assert to_the_end(group) == rest
         assert store.check().ok
 
@@ -231,40 +231,40 @@ def test_the_end_of_a_group_is_what_its_isolation_level_shows(
 def test_follower_continues_after_old_records_were_removed(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
-        one = Wire(engine_of(store), encode, 5)
-        found = topic.read(until=None)
-        one.send(b"0")
-        one.end(control.COMMIT)
+        producer = Wire(engine_of(store), encode, 5)
+        records = topic.read(until=None)
+        producer.send(b"0")
+        producer.end(control.COMMIT)
         topic.append_many([b"1", b"2"])
-        assert [next(found).value for _ in range(3)] == [b"0", b"1", b"2"]
+        assert [next(records).value for _ in range(3)] == [b"0", b"1", b"2"]
         topic.delete_records({0: 4})
-        one.send(b"3")
-        one.end(control.COMMIT)
-        assert next(found).value == b"3"
+        producer.send(b"3")
+        producer.end(control.COMMIT)
+        assert next(records).value == b"3"
 
 
 def test_an_interrupted_look_ahead_loses_no_record(
     engine: Engine, topic: TopicState, encode: Encode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one = Wire(engine, encode, 5)
-    one.send(b"0")
-    one.end(control.COMMIT)
-    found = LogReader(engine, topic, 0, 0)
+    producer = Wire(engine, encode, 5)
+    producer.send(b"0")
+    producer.end(control.COMMIT)
+    reader = LogReader(engine, topic, 0, 0)
     with monkeypatch.context() as patched:
-        patched.setattr(found, "_scan_for_marker", Mock(side_effect=KeyboardInterrupt))
+        patched.setattr(reader, "_scan_for_marker", Mock(side_effect=KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
-            found.next_batch()
-    assert read(found) == [b"0"]
+            reader.next_batch()
+    assert read(reader) == [b"0"]
 
 
 def test_a_time_within_an_open_transaction_is_its_first_record(tmp_path: Path, encode: Encode) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
         topic = store.topic("t")
-        one = Wire(engine_of(store), encode, 5)
+        producer = Wire(engine_of(store), encode, 5)
         topic.append(b"before", timestamp_ms=10)
-        one.send(b"0", b"1")
+        producer.send(b"0", b"1")
         since = topic.read(start=datetime.fromtimestamp(0.5, UTC), until=3)
-        one.end(control.COMMIT)
+        producer.end(control.COMMIT)
         assert [record.value for record in since] == [b"0", b"1"]
 
 

@@ -1,4 +1,7 @@
-"""Runs of small batches: the same records as batch by batch, in fewer calls, and no more than a reader asks for."""
+"""A *run* is a sequence of small batches that are decoded together.
+
+It yields the same records as decoding each batch, in fewer calls, and no more records than the reader requested.
+"""
 
 import asyncio
 import random
@@ -31,11 +34,11 @@ def test_readers_and_groups_get_the_records_of_a_mixed_log(store: Store, seed: i
         start, end = sorted(chance.sample(range(model[-1][0]), 2))
         assert rows_of(topic.read(start=start, until=end)) == [row for row in model if start <= row[0] < end]
     with store.consumer_group("g", topic) as group:
-        found = []
+        rows = []
         while polled := group.poll(0, max_records=(limit := chance.choice((1, 2, 7, 100)))):
             assert len(polled) <= limit
-            found += rows_of(polled)
-    assert found == model
+            rows += rows_of(polled)
+    assert rows == model
 
 
 @pytest.mark.parametrize(
@@ -81,7 +84,7 @@ def test_a_run_of_a_group_stops_at_the_end_that_was_taken_at_the_call(store: Sto
     with store.consumer_group("g", topic) as group:
         batches = group.batches(until="end")
         topic.append(b"late")
-        assert [list(one.offsets) for one in batches] == [[0, 1, 2]]
+        assert [list(run.offsets) for run in batches] == [[0, 1, 2]]
 
 
 @pytest.mark.real_time
@@ -95,7 +98,7 @@ def test_an_undecodable_record_in_a_run_costs_only_itself_with_asyncio(store: St
             assert list((await anext(batches)).values) == ["a", "b"]
             with pytest.raises(DeserializationError, match="offset 2"):
                 await anext(batches)
-            assert [list(one.values) async for one in batches] == [["c"]]
+            assert [list(run.values) async for run in batches] == [["c"]]
 
     asyncio.run(read())
 

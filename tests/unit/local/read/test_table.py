@@ -1,4 +1,4 @@
-"""A topic as a table: against a dictionary, whatever happens to the store; what is not flushed; expected offsets."""
+"""Looking up the latest value by key: comparison with a dictionary, unflushed records, and expected offsets."""
 
 import random
 from collections.abc import Callable
@@ -35,8 +35,8 @@ def assert_same(topic: Topic[bytes, bytes | None], histories: Histories) -> None
     assert {record.key: (record.offset, record.value) for record in items} == expected
     assert len(items) == len(expected)
     for key, history in left.items():
-        found = topic.get(key)
-        assert (None if found is None else (found.offset, found.value)) == expected.get(key)
+        latest = topic.get(key)
+        assert (None if latest is None else (latest.offset, latest.value)) == expected.get(key)
         assert [(record.offset, record.value) for record in topic.read(key=key)] == history
 
 
@@ -52,7 +52,7 @@ def test_table_matches_a_dictionary_model(
     for turn in range(60):
         chosen = draw.choices(keys, k=draw.choice((1, 1, 5, 50)))
         values = [draw.choice((None, b"%d" % turn, b"x" * 50)) for _ in chosen]
-        ranges = {number: iter(found) for number, found in topic.append_many(values, keys=chosen).items()}
+        ranges = {number: iter(offsets) for number, offsets in topic.append_many(values, keys=chosen).items()}
         for key, value in zip(chosen, values, strict=True):
             histories[key].append((next(ranges[topic._encoder.partition_of(key)]), value))
         match turn:
@@ -88,16 +88,16 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
 
     def change(count: int) -> None:
         for number in range(count):
-            some = {
+            updates = {
                 b"%d" % draw.randrange(30): draw.choice((None, b"%d" % number)) for _ in range(draw.randrange(1, 9))
             }
-            topic.append_many(some.values(), keys=some)
-            expected.update(some)
+            topic.append_many(updates.values(), keys=updates)
+            expected.update(updates)
 
     def assert_unchanged() -> None:
         table = {key: value for key, value in expected.items() if value is not None}
         assert {record.key: record.value for record in topic.items()} == table
-        assert {key: found.value for key in expected if key is not None and (found := topic.get(key))} == table
+        assert {key: latest.value for key in expected if key is not None and (latest := topic.get(key))} == table
         assert store.check().ok
 
     for _ in range(3):
@@ -146,9 +146,9 @@ def test_key_sent_to_an_explicit_partition_is_found_there(store: Store) -> None:
     other = 1 - topic._encoder.partition_of(b"a")
     sent = topic.append(b"1", key=b"a", partition=other)
     assert topic.get(b"a") is None
-    found = topic.get(b"a", partition=other)
-    assert found is not None
-    assert found.offset == sent.offset
+    latest = topic.get(b"a", partition=other)
+    assert latest is not None
+    assert latest.offset == sent.offset
     assert [record.value for record in topic.items()] == [b"1"]
 
 
@@ -163,9 +163,9 @@ def test_lookup_flushes_an_unflushed_record(store: Store) -> None:
     topic.append(b"old", key=b"a")
     append_later(topic, native.encode([b"new"], keys=[b"a"], base_timestamp=0))
     assert topic.end_offsets() == {0: 1}
-    found = topic.get(b"a")
-    assert found is not None
-    assert found.value == b"new"
+    latest = topic.get(b"a")
+    assert latest is not None
+    assert latest.value == b"new"
     append_later(topic, native.encode([b"newer"], keys=[b"a"], base_timestamp=0))
     assert [record.value for record in topic.items()] == [b"newer"]
 
@@ -216,8 +216,8 @@ def test_conditional_appends_lose_no_update(store: Store) -> None:
     def add_one(number: int) -> None:
         key = b"%d" % (number % 3)
         while True:
-            found = topic.get(key)
-            value, offset = (found.value, found.offset) if found else (0, -1)
+            record = topic.get(key)
+            value, offset = (record.value, record.offset) if record else (0, -1)
             try:
                 topic.append(value + 1, key=key, expected_key_offset=offset)
             except OffsetConflictError:

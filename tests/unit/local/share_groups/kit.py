@@ -1,4 +1,4 @@
-"""What tests of share groups share: what another member still gets, how much is left."""
+"""Helpers for the tests of share groups: the records that another member receives, and how many remain."""
 
 from typing import Any
 

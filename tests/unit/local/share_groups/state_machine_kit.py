@@ -101,7 +101,9 @@ class World:
     def acquired(self, owner: str, output: Acquired) -> None:
         for offset in range(output.first, output.last + 1):
             assert offset not in self.finished, "done is done"
-            assert not any(one.first <= offset <= one.last for one in self.postponed), "a delay holds it back"
+            assert not any(postponed.first <= offset <= postponed.last for postponed in self.postponed), (
+                "a delay holds it back"
+            )
             holders = [name for name, hand in self.hands.items() if offset in hand]
             assert holders == [], f"{offset} is in the hands of {holders} as well as {owner}"
             self.deliveries[offset] += 1
@@ -119,7 +121,7 @@ class World:
         said = [Acknowledgement(offset, offset, acknowledge_type, delay) for offset in offsets]
         valid = {offset for offset in offsets if self.hands[owner].get(offset, 0) > self.now_ms}
         outputs = self.step(Acknowledge(owner, said))
-        refused = [n for one in outputs if isinstance(one, Refused) for n in range(one.first, one.last + 1)]
+        refused = [n for output in outputs if isinstance(output, Refused) for n in range(output.first, output.last + 1)]
         assert sorted(refused) == sorted(set(offsets) - valid), "what is late is refused, and nothing else"
         for offset in valid:
             del self.hands[owner][offset]
@@ -133,23 +135,23 @@ class World:
     def act(self) -> None:
         owner = self.random.choice(list(self.hands))
         hand = self.hands[owner]
-        some = [offset for offset in sorted(hand) if self.random.random() < 0.6]
+        accepted = [offset for offset in sorted(hand) if self.random.random() < 0.6]
         match self.random.randrange(12):
             case 0 | 1 | 2 | 3:
                 self.step(Acquire(owner, self.random.choice([1, 3, 50]), self.end, self.random.random() < 0.2))
             case 4 | 5:
-                self.say(owner, some, AcknowledgeType.ACCEPT)
+                self.say(owner, accepted, AcknowledgeType.ACCEPT)
             case 6:
                 self.say(
                     owner,
-                    some,
+                    accepted,
                     self.random.choice(
                         [AcknowledgeType.RELEASE, AcknowledgeType.RETURN, AcknowledgeType.REJECT, AcknowledgeType.SKIP]
                     ),
                 )
             case 7:  # late, or about what is another's
                 self.now_ms += self.random.choice([0, self.timeout_ms])
-                self.say(owner, sorted({*some, self.random.randrange(self.end)}), AcknowledgeType.ACCEPT)
+                self.say(owner, sorted({*accepted, self.random.randrange(self.end)}), AcknowledgeType.ACCEPT)
             case 8:
                 self.step(OwnersGone(frozenset({owner})))
                 hand.clear()
@@ -169,8 +171,8 @@ class World:
 
     def resume(self) -> None:
         if self.postponed:
-            one = self.postponed.pop(self.random.randrange(len(self.postponed)))
-            self.step(Resume(one.first, one.last, one.delivery_count))
+            postponed = self.postponed.pop(self.random.randrange(len(self.postponed)))
+            self.step(Resume(postponed.first, postponed.last, postponed.delivery_count))
 
     def lose(self) -> None:
         self.locks = []

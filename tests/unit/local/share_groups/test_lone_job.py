@@ -1,4 +1,4 @@
-"""One job at a time: the work that it takes, and that what a member remembers between jobs is never stale."""
+"""Consuming one record at a time: its cost, and that what a member caches between records is never stale."""
 
 import errno
 import random
@@ -91,19 +91,19 @@ def test_state_of_an_aborted_commit_is_not_used(store: Store, monkeypatch: pytes
             patch.setattr(disk, "on_fault_point", fail)
             with pytest.raises(StoreFailedError):
                 group.poll(max_records=1)
-        assert [(one.offset, one.delivery_count) for one in group.poll(max_records=1)] == [(1, 1)]
+        assert [(record.offset, record.delivery_count) for record in group.poll(max_records=1)] == [(1, 1)]
         group.commit()
 
 
 @pytest.mark.parametrize("is_one_batch", [False, True])
 def test_deleted_key_is_not_delivered_from_an_earlier_read(store: Store, is_one_batch: bool) -> None:
     topic, keys = store.topic("jobs", key_index=True), [b"a", b"b", b"c"]
-    for some in [keys] if is_one_batch else [[key] for key in keys]:
-        topic.append_many(some, keys=some)
+    for batch_keys in [keys] if is_one_batch else [[key] for key in keys]:
+        topic.append_many(batch_keys, keys=batch_keys)
     with store.share_group("g", topic) as group:
         group.poll(max_records=1)
         topic.delete_key(b"b")
-        assert [one.value for one in group.poll(max_records=1)] == [b"c"]
+        assert [record.value for record in group.poll(max_records=1)] == [b"c"]
 
 
 def test_only_delivery_of_a_record_is_alone_on_a_quiet_queue(store: Store) -> None:
@@ -121,7 +121,7 @@ def test_empty_poll_does_not_use_up_the_turn_of_new_records(store: Store, manual
             assert group.poll(timeout=0) == []
             manual_clock.jump(6)
         topic.append(b"new")
-        assert [one.value for one in group.poll()] == [b"new"]
+        assert [record.value for record in group.poll()] == [b"new"]
 
 
 def test_remembered_state_always_equals_the_decoded_rows(

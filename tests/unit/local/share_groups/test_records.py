@@ -87,7 +87,7 @@ def test_an_error_message_is_committed_with_its_rejection(store: Store, monkeypa
         with pytest.raises(DeserializationError):
             group.poll()
         assert group.poll(timeout=0) == []
-    assert [dict(one.headers)["_dlq.errors.delivery.count"] for one in dead.read()] == [b"1"]
+    assert [dict(letter.headers)["_dlq.errors.delivery.count"] for letter in dead.read()] == [b"1"]
 
 
 def test_letters_that_need_several_commits_are_all_written_before_the_member_leaves(
@@ -98,7 +98,7 @@ def test_letters_that_need_several_commits_are_all_written_before_the_member_lea
     with store.share_group("g", jobs, dead_letter=dead) as group:
         for record in group.poll():
             group.reject(record)
-    assert [one.value for one in dead.read()] == list(range(10))
+    assert [letter.value for letter in dead.read()] == list(range(10))
 
 
 def test_finished_records_count_against_no_limit(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,7 +114,7 @@ def test_finished_records_count_against_no_limit(store: Store, monkeypatch: pyte
                 other.reject(record)
         assert (sizes, lag(other)) == ([99, 99, 99, 2], 1)
         described: Any = other.describe()[0]
-        assert [(one["first"], one["last"]) for one in described["spans"]] == [(0, 0), (1, 299)]
+        assert [(span["first"], span["last"]) for span in described["spans"]] == [(0, 0), (1, 299)]
 
 
 def test_a_retry_is_not_left_to_retention(store: Store) -> None:
@@ -221,7 +221,8 @@ def test_damaged_batch_raises_and_later_records_are_delivered(store: Store, monk
         return honest(reader)
 
     monkeypatch.setattr(LogReader, "next_batch", damaged)
-    seen, errors = [], 0
+    seen = []
+    errors = 0
     with store.share_group("g", [topic], max_delivery_count=3) as group:
         records = group.records("end")
         while True:
@@ -257,11 +258,11 @@ def test_a_failed_job_gets_its_letter_after_its_record_is_removed(store: Store, 
             store.compact()
         else:
             topic.delete_records({0: 1})
-        assert [one.value for one in topic.read()] == [b"new"]
+        assert [record.value for record in topic.read()] == [b"new"]
         getattr(group, outcome)(job)
         group.commit()
         assert group.archived_count == 1
-    assert [(one.key, one.value, one.headers[0]) for one in dead.read()] == [(b"k", b"old", ("h", b"v"))]
+    assert [(letter.key, letter.value, letter.headers[0]) for letter in dead.read()] == [(b"k", b"old", ("h", b"v"))]
 
 
 def test_a_member_holds_a_limited_number_of_bytes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:

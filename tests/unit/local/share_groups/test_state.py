@@ -62,7 +62,7 @@ def test_record_with_an_expired_lock_is_not_delivered(
         records = iter(group)
         while not any(span["state"] == "ACQUIRED" and span["last"] > span["first"] for span in spans(group)):
             last = next(records)
-        ahead = next(one for one in spans(group) if one["state"] == "ACQUIRED")["last"]
+        ahead = next(span for span in spans(group) if span["state"] == "ACQUIRED")["last"]
         assert ahead > last.offset
         manual_clock.jump(60)
         with store.share_group("g", [jobs]) as other:
@@ -93,16 +93,16 @@ def test_index_rebuild_drops_locks_and_keeps_acknowledgements(open_store: OpenSt
     jobs.append_many(range(6))
     group = store.share_group("g", [jobs])
     group.__enter__()
-    zero, one, two, *_ = group.poll(max_records=5)
-    group.accept(one)
-    group.release(two)
+    first, second, third, *_ = group.poll(max_records=5)
+    group.accept(second)
+    group.release(third)
     group.commit()
     group._is_entered = False
     store.close()
     resolve(path).index.unlink()
     store = open_store(path)
     jobs = store.topic("jobs", value=int)
-    assert zero.value == 0
+    assert first.value == 0
     assert sorted(drained(store, jobs)) == [(0, 1), (2, 2), (3, 1), (4, 1), (5, 1)]
 
 

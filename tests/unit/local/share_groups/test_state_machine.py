@@ -151,7 +151,7 @@ def test_acknowledgements_follow_the_transition_table_or_are_refused(
     partition = in_state(state)
     outputs = step(partition, Acknowledge("a", [Acknowledgement(1, 1, acknowledge_type)]), 5)
     expected = TRANSITIONS.get((state, acknowledge_type), state)
-    refusals = [one for one in outputs if isinstance(one, Refused)]
+    refusals = [output for output in outputs if isinstance(output, Refused)]
     assert refusals == ([] if (state, acknowledge_type) in TRANSITIONS else [Refused(1, 1, acknowledge_type)])
     assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is expected
 
@@ -162,8 +162,8 @@ def test_acknowledging_another_members_records_is_refused(state: RecordState) ->
     before = partition.spans
     for acknowledge_type in AcknowledgeType:
         refused = step(partition, Acknowledge("b", [Acknowledgement(0, 5, acknowledge_type)]), 5)
-        assert all(isinstance(one, Refused) for one in refused)
-        covered = [number for one in refused for number in range(one.first, one.last + 1)]
+        assert all(isinstance(output, Refused) for output in refused)
+        covered = [number for refusal in refused for number in range(refusal.first, refusal.last + 1)]
         assert sorted(covered) == list(range(6)), "each offset is refused once, those beyond the window too"
     assert partition.spans == before
 
@@ -313,7 +313,7 @@ def test_simulator_notices_deliveries_that_are_not_counted(monkeypatch: pytest.M
     def forgetful(partition: SharePartition) -> PartitionSnapshot:
         snapshot = honest(partition)
         return snapshot._replace(
-            batches=tuple(one for one in snapshot.batches if one.state is not RecordState.AVAILABLE)
+            batches=tuple(batch for batch in snapshot.batches if batch.state is not RecordState.AVAILABLE)
         )
 
     monkeypatch.setattr(SharePartition, "snapshot", forgetful)

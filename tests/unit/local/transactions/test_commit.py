@@ -1,4 +1,4 @@
-"""Small transactions: the work that they take, and that they still see what has changed since the last one."""
+"""Small transactions: their cost, and that each sees the changes since the previous one."""
 
 import gc
 import weakref
@@ -65,12 +65,12 @@ def test_delay_of_a_later_record_is_kept(store: Store) -> None:
     with store.transaction() as tx:
         tx.send(topic, b"now")
         tx.send(topic, b"later", delay=60)
-    assert [one.value for one in topic.read()] == [b"now"]
+    assert [record.value for record in topic.read()] == [b"now"]
 
 
 def test_single_record_is_sealed_like_a_column(store: Store) -> None:
     topic = store.topic("t")
-    changes: list[Any] = [{"compression_type": one} for one in ("producer", "zstd", "none")]
+    changes: list[Any] = [{"compression_type": compression_type} for compression_type in ("producer", "zstd", "none")]
     for settings in [*changes, {"message_timestamp_type": "LogAppendTime"}]:
         topic.alter(**settings)
         for value, key, headers, codec in product(

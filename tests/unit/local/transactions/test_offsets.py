@@ -1,4 +1,4 @@
-"""Offsets that are sent to a transaction for a consumer elsewhere, and transactions that are ended by a call."""
+"""Sending another consumer's offsets to a transaction, and committing or aborting a transaction explicitly."""
 # ruff: noqa: PT012, SIM117  (as test_transaction)
 
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""The states of a transactional id: every row of the table, what is refused, fencing, and random walks."""
+"""The state machine of a transactional id: every transition, rejected requests, fencing, and random walks."""
 
 import random
 from contextlib import suppress
