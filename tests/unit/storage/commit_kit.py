@@ -12,10 +12,10 @@ FORTY = 40.0
 
 def read(engine: Engine, name: str, partition: int = 0) -> list[bytes | None]:
     reader = LogReader(engine, engine.topic(name), partition, 0)
-    found: list[bytes | None] = []
+    values: list[bytes | None] = []
     while (fetched := reader.next_batch()) is not None:
-        found += fetched.columns.values
-    return found
+        values += fetched.columns.values
+    return values
 
 
 def room(engine: Engine) -> int:

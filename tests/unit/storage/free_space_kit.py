@@ -5,7 +5,8 @@ from typing import Any
 
 import kafkalite
 
-BOUND, SIZE = 8 << 20, 50_000
+BOUND = 8 << 20
+SIZE = 50_000
 HALF = (4 << 20) // 2 // SIZE
 """The records that fill half of what the smallest store has beside its reserve."""
 

@@ -170,17 +170,19 @@ class StoreMachine(RuleBasedStateMachine):
         topic, partition, log = self._some(data)
         start = data.draw(st.integers(0, len(log)))
         until = data.draw(st.integers(start, len(log)))
-        found = list(topic.read(partition, start=start, until=until))
-        assert [record.offset for record in found] == list(range(start, until))
-        assert [(record.value, record.key, record.timestamp_ms, record.headers) for record in found] == log[start:until]
+        records = list(topic.read(partition, start=start, until=until))
+        assert [record.offset for record in records] == list(range(start, until))
+        assert [(record.value, record.key, record.timestamp_ms, record.headers) for record in records] == log[
+            start:until
+        ]
 
     @precondition(lambda self: self.topics)
     @rule(data=st.data(), stamp=stamps)
     def read_from_a_time(self, data: st.DataObject, stamp: int) -> None:
         topic, partition, log = self._some(data)
         first = next((offset for offset, row in enumerate(log) if row[2] >= stamp), len(log))
-        found = topic.read(partition, start=datetime.fromtimestamp(stamp / 1000, UTC))
-        assert [record.offset for record in found] == list(range(first, len(log)))
+        records = topic.read(partition, start=datetime.fromtimestamp(stamp / 1000, UTC))
+        assert [record.offset for record in records] == list(range(first, len(log)))
 
     # What comes between
 

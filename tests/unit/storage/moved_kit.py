@@ -19,11 +19,11 @@ def fill(store: kafkalite.Store, mark: bytes, count: int = 100) -> list[bytes]:
 
 def files_of(path: Path) -> list[Path]:
     """What a user sees of a store."""
-    return [one for one in path.parent.iterdir() if one.name.startswith(path.name)]
+    return [file for file in path.parent.iterdir() if file.name.startswith(path.name)]
 
 
 def move(path: Path, name: str) -> Path:
     """Rename a store with all that belongs to it."""
-    for one in files_of(path):
-        one.rename(one.with_name(one.name.replace(path.name, name)))
+    for file in files_of(path):
+        file.rename(file.with_name(file.name.replace(path.name, name)))
     return path.with_name(name)

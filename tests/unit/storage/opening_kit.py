@@ -15,15 +15,15 @@ NAMES = [b"%d" % number for number in range(5)]
 @pytest.fixture
 def rebuilds(monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     """The places at which an index was built again."""
-    found: list[Path] = []
+    paths: list[Path] = []
     real = opening._rebuild
 
     def spy(place: Any, *arguments: Any, **named: Any) -> Any:
-        found.append(place.path)
+        paths.append(place.path)
         return real(place, *arguments, **named)
 
     monkeypatch.setattr(opening, "_rebuild", spy)
-    return found
+    return paths
 
 
 def filled(path: Path) -> Path:

@@ -23,14 +23,14 @@ def crashed(path: Path, durability: str = "commit", names: list[bytes] = NAMES) 
 def recovered(path: Path) -> list[bytes | None]:
     """What a store holds when it is opened; that it is sound, and continues."""
     with kafkalite.connect(path, create=False) as store:
-        found = values(store)
+        surviving = values(store)
         assert store.check().ok
-        assert store.topic("t").append(b"after").offset == len(found)
-        assert values(store) == [*found, b"after"]
+        assert store.topic("t").append(b"after").offset == len(surviving)
+        assert values(store) == [*surviving, b"after"]
     with kafkalite.connect(path, create=False) as store:
-        assert values(store) == [*found, b"after"]
+        assert values(store) == [*surviving, b"after"]
         assert store.check().ok
-    return found
+    return surviving
 
 
 @pytest.fixture(autouse=True)

@@ -98,7 +98,7 @@ def test_an_operation_is_done_before_any_python_code_can_be_interrupted(
         with pytest.raises(KeyboardInterrupt):
             list(map(engine.commit, operations))
         list(map(engine.commit, operations))
-    assert [one.offsets[0] for one in operations] == [record.offset for record in topic.read(start=1)]
+    assert [operation.offsets[0] for operation in operations] == [record.offset for record in topic.read(start=1)]
     monkeypatch.undo()
 
 
@@ -137,7 +137,7 @@ def test_it_holds_pythons_locks_and_uses_the_current_index(
     def watched(*arguments: Any) -> Any:
         locks = engine.locks.write, engine.locks.flush
         held.append(
-            [*(one.is_held and lifecycle.is_own(one.threads) for one in locks), lifecycle.is_own(engine.reading)]
+            [*(lock.is_held and lifecycle.is_own(lock.threads) for lock in locks), lifecycle.is_own(engine.reading)]
         )
         return begin(*arguments)
 
@@ -340,17 +340,17 @@ def test_damaged_rows_have_the_same_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, row: bytes, fill: bytes
 ) -> None:
     outcomes: dict[bool, list[object]] = {True: [], False: []}
-    for with_c, found in outcomes.items():
+    for with_c, results in outcomes.items():
         monkeypatch.setattr(accelerator, "is_enabled", with_c)
         topic, engine = used(store := kafkalite.connect(tmp_path / f"{with_c}.klite")), engine_of(store)
         for size in 0, 1, 8, 9, 19, 20, 24, 25, 256, 264, 5000:
             for expected in None, -1, 0:
                 engine.locks.write.holding(1, engine.index.write, index.put_rows, [(row, fill * size)])
                 try:
-                    found.append(topic.append(b"x", key=b"k", expected_key_offset=expected))
+                    results.append(topic.append(b"x", key=b"k", expected_key_offset=expected))
                 except Exception as error:  # any, if it is the same
-                    found.append(repr(error))
-                found.append(engine.read(lambda now: list(index.rows(now.lmdb_transaction, index.HISTORY))))
+                    results.append(repr(error))
+                results.append(engine.read(lambda now: list(index.rows(now.lmdb_transaction, index.HISTORY))))
         kit.abandon(store)
     assert outcomes[True] == outcomes[False]
 

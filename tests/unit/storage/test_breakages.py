@@ -1,4 +1,4 @@
-"""What broke simpler designs, one test each: the module docstrings of `storage/` have the rules."""
+"""One test for each failure that broke a simpler design. The module docstrings of `storage/` state the rules."""
 
 import random
 from pathlib import Path
@@ -38,7 +38,7 @@ def test_rebuild_ignores_frames_after_a_truncation(path: Path, monkeypatch: pyte
     acknowledged = engine_of(store).index.positions().tail
     for name in (b"C", b"D"):
         engine_of(store).committer.submit([append(name)], 60)
-    whole = [(found.position, found.end) for found in frames_of(path, LOG)][2:]
+    whole = [(stored.position, stored.end) for stored in frames_of(path, LOG)][2:]
     place = copied(path, tmp_path, "copy")
     abandon(store)
     kept = [_bytes(place, start, end) for start, end in whole]
@@ -89,7 +89,7 @@ def test_search_ignores_frames_embedded_in_a_torn_value(path: Path, tmp_path: Pa
     for position in range(at, at + 512, 8):
         inner = b"".join(frame.encode_end(2**62, number, position)[0] for number in range(3))
         engine_of(store).committer.submit([append(bytes(position % 8), inner)], 60)
-    copy = b"".join(_bytes(path, found.position, found.end) for found in frames_of(path, LOG))
+    copy = b"".join(_bytes(path, stored.position, stored.end) for stored in frames_of(path, LOG))
     engine_of(store).committer.submit([append(copy)], 60)
     last = frames_of(path, LOG)[-1]
     place = copied(path, tmp_path, "copy")

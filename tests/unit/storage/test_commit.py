@@ -71,12 +71,12 @@ def test_a_group_is_one_transaction_and_one_write(engine: Engine) -> None:
 def test_other_threads_append_only_queued_operations(engine: Engine) -> None:
     committer = engine.committer
     never_queued, queued = StoreBusyError("busy"), StoreBusyError("busy")
-    one = append(b"x")
+    operation = append(b"x")
     with held_by_thread(engine.locks.write):
         committer._withdraw([append(b"y")], never_queued)
-        committer._queue.append(one)
-        committer._withdraw([one], queued)
-    committer._withdraw([one], queued)
+        committer._queue.append(operation)
+        committer._withdraw([operation], queued)
+    committer._withdraw([operation], queued)
     assert never_queued.__cause__ is None
     assert isinstance(queued.__cause__, OutcomeUnknownError)
     assert list(committer._queue) == []
@@ -191,9 +191,9 @@ def test_preconditions_on_several_logs_are_atomic(engine: Engine) -> None:
 
 def test_a_commit_over_many_logs_is_one_run_of_frames_with_one_commit_flag(engine: Engine) -> None:
     engine.commit(Operation([Append(LOG + number, batch(b"x" * number)) for number in range(100)]))
-    frames = [found for found in frames_of(engine.place.path) if found.log_id >= LOG]
-    assert [found.log_id for found in frames] == list(range(LOG, LOG + 100))
-    assert [found.is_commit for found in frames] == [False] * 99 + [True]
+    frames = [stored for stored in frames_of(engine.place.path) if stored.log_id >= LOG]
+    assert [stored.log_id for stored in frames] == list(range(LOG, LOG + 100))
+    assert [stored.is_commit for stored in frames] == [False] * 99 + [True]
 
 
 # Sequences
@@ -337,9 +337,9 @@ def test_a_commit_larger_than_a_segment_gets_one_of_its_own(engine: Engine, size
     engine.commit(append(b"first"))
     engine.commit(Operation([Append(LOG, sized(size))]))
     engine.commit(append(b"last"))
-    found = read(engine, "t")
-    assert [found[0], found[-1]] == [b"first", b"last"]
-    assert len(found[1] or b"") > size - 200
+    values = read(engine, "t")
+    assert [values[0], values[-1]] == [b"first", b"last"]
+    assert len(values[1] or b"") > size - 200
 
 
 def test_commit_over_max_commit_bytes_fails_alone(engine: Engine) -> None:

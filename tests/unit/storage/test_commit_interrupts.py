@@ -1,4 +1,4 @@
-"""Append: a leader that is interrupted, or killed, at every step."""
+"""Appends when the leader of a group commit is interrupted or killed, at every step."""
 
 import contextlib
 import sys
@@ -28,12 +28,12 @@ def settled(engine: Engine, operations: Sequence[Operation], names: Sequence[byt
         assert operation.error is None
     assert list(engine.committer._queue) == []
     engine.flush()
-    found = read(engine, "t")
+    values = read(engine, "t")
     done = [name for operation, name in zip(operations, names, strict=True) if operation.is_done]
-    assert found == done
+    assert values == done
     for operation, name in zip(operations, names, strict=True):
         if operation.is_done:
-            assert found[operation.offsets[0]] == name
+            assert values[operation.offsets[0]] == name
 
 
 @pytest.mark.parametrize("rolls", [False, True])

@@ -139,7 +139,8 @@ def test_failed_flush_raises_and_then_recovers(
     engine: Engine, bad_disk: BadDisk, rewritten: list[tuple[int, int]]
 ) -> None:
     durable = engine.index.positions().durable
-    bad_disk.broken, bad_disk.times = True, 1
+    bad_disk.broken = True
+    bad_disk.times = 1
     with pytest.raises(StoreFailedError, match="could not be flushed") as caught:
         engine.commit(append(b"unknown"))
     assert caught.value.retriable
@@ -197,7 +198,8 @@ def test_store_flush_recovers_from_a_failed_flush(
 
 def test_an_idempotent_batch_is_recognized_when_it_is_sent_again(engine: Engine, bad_disk: BadDisk) -> None:
     fields = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0}
-    bad_disk.broken, bad_disk.times = True, 1
+    bad_disk.broken = True
+    bad_disk.times = 1
     with pytest.raises(StoreFailedError):
         engine.commit(append(b"x", **fields))
     assert engine.commit(append(b"x", **fields)).offsets == [0]
@@ -230,7 +232,8 @@ def test_a_failed_flush_over_a_roll_writes_both_segments_again(
     engine.committer.submit([Operation([Append(LOG, sized(400_000))])], 60)
     engine.allocator.prepare_ahead()
     engine.committer.submit([Operation([Append(LOG, sized(300_000))])], 60)
-    bad_disk.broken, bad_disk.times = True, 1
+    bad_disk.broken = True
+    bad_disk.times = 1
     with pytest.raises(StoreFailedError):
         engine.flush()
     engine.flush()
@@ -432,7 +435,8 @@ def test_frames_that_no_longer_verify_fail_the_store_and_a_new_era_begins(
     for number in range(3):
         topic.append(b"%d" % number)
     durable = engine_of(store).index.positions().durable
-    bad_disk.broken, bad_disk.times = True, 1
+    bad_disk.broken = True
+    bad_disk.times = 1
     with pytest.raises(StoreFailedError):
         topic.append(b"lost")
     flip(path, durable + 50)
@@ -457,7 +461,8 @@ def test_a_failed_store_is_not_joined(path: Path, bad_disk: BadDisk) -> None:
     topic = store.topic("t")
     topic.append(b"good")
     durable = engine_of(store).index.positions().durable
-    bad_disk.broken, bad_disk.times = True, 1
+    bad_disk.broken = True
+    bad_disk.times = 1
     with pytest.raises(StoreFailedError):
         topic.append(b"lost")
     flip(path, durable + 50)

@@ -1,4 +1,4 @@
-"""What counts as free space, and how often a refusal cleans."""
+"""What counts as free space, and how often a rejected write triggers a cleaning."""
 
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,9 +19,9 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def store(open_store: OpenStore, path: Path) -> kafkalite.Store:
-    found = open_store(path, max_store_bytes=BOUND, durability="none")
-    found.topic("t")
-    return found
+    opened = open_store(path, max_store_bytes=BOUND, durability="none")
+    opened.topic("t")
+    return opened
 
 
 def test_scheduled_records_count_with_their_reserve(store: kafkalite.Store) -> None:
@@ -29,7 +29,7 @@ def test_scheduled_records_count_with_their_reserve(store: kafkalite.Store) -> N
 
 
 def test_the_index_of_another_topic_counts(store: kafkalite.Store) -> None:
-    store.topic("other", key_index=True).append_many([b""] * 30_000, keys=[b"%d" % one for one in range(30_000)])
+    store.topic("other", key_index=True).append_many([b""] * 30_000, keys=[b"%d" % number for number in range(30_000)])
     assert 0 < fill(store) < HALF * 3 // 4
 
 

@@ -1,4 +1,4 @@
-"""A store with `max_store_bytes` can always be freed, and no maintenance leaves it unable to continue."""
+"""Space can always be freed in a store with `max_store_bytes`, and no maintenance leaves the store stuck."""
 
 import contextlib
 import random
@@ -52,9 +52,9 @@ class Gateway:
             self.table[key] = self.random.randbytes(2000)
             table.append(self.table[key], key=key)
             self.store.admin.alter_offsets("g", {("readings", 0): end})
-        assert [one.value for one in readings.read()] == self.readings[readings.beginning_offsets()[0] :]
-        assert {one.key: one.value for one in table.read()} == self.table
-        assert sorted((one.key, one.value) for one in archive.read()) == sorted(self.archive.items())
+        assert [record.value for record in readings.read()] == self.readings[readings.beginning_offsets()[0] :]
+        assert {record.key: record.value for record in table.read()} == self.table
+        assert sorted((record.key, record.value) for record in archive.read()) == sorted(self.archive.items())
         assert size_of(self.path) <= self.BOUND
 
     def fill(self) -> None:
@@ -116,7 +116,9 @@ class Gateway:
             self.offline(lambda: kafkalite.repartition(self.path, "archive", 3))
 
 
-@pytest.mark.parametrize("state", ["full", *(pytest.param(one, marks=pytest.mark.full) for one in ("steady", "freed"))])
+@pytest.mark.parametrize(
+    "state", ["full", *(pytest.param(scenario, marks=pytest.mark.full) for scenario in ("steady", "freed"))]
+)
 @pytest.mark.parametrize(
     "maintenance", ["backup", "check", "compact", "purge", "vacuum", "repair", "restore", "repartition"]
 )
@@ -130,7 +132,7 @@ def test_a_steady_workload_continues_after_maintenance(
     if state == "freed":
         gateway.store.delete_topic("burst")
     getattr(gateway, maintenance)()
-    assert max(one.size for one in engine_of(gateway.store).journal.segments.extents()) == FIRST_SIZE
+    assert max(extent.size for extent in engine_of(gateway.store).journal.segments.extents()) == FIRST_SIZE
     if state == "full":
         gateway.store.delete_topic("burst")
     gateway.work()
@@ -158,7 +160,9 @@ def test_small_batches_are_merged_before_an_append_is_refused(
     with bounded(path):
         for number, value in enumerate(values):
             topic.append(value, partition=number % partitions)
-    assert all([one.value for one in topic.read(number)] == values[number::partitions] for number in range(partitions))
+    assert all(
+        [record.value for record in topic.read(number)] == values[number::partitions] for number in range(partitions)
+    )
 
 
 @pytest.mark.parametrize("is_compressible", [True, False])
@@ -192,7 +196,7 @@ def test_delete_key_may_use_the_reserve(open_store: OpenStore, path: Path) -> No
     customers.append_many([VALUE * 2, b""], keys=[b"ann", b"bob"])
     fill(lambda _: clicks.append(VALUE))
     assert customers.delete_key(b"bob") == 1
-    assert [one.key for one in customers.read()] == [b"ann"]
+    assert [record.key for record in customers.read()] == [b"ann"]
 
 
 def test_delete_key_makes_room(open_store: OpenStore, path: Path) -> None:
@@ -207,7 +211,7 @@ def test_delete_key_makes_room(open_store: OpenStore, path: Path) -> None:
         customers.delete_key(b"bob")
     clicks.alter(retention_ms=1000)
     assert customers.delete_key(b"bob") == 12
-    assert [one.key for one in customers.read()] == [b"ann"] * 12
+    assert [record.key for record in customers.read()] == [b"ann"] * 12
 
 
 @pytest.mark.parametrize("cleanings", [1, key_deletion.UNLOCKED_ATTEMPTS])
@@ -227,7 +231,7 @@ def test_the_cleaner_may_replace_the_batches_that_delete_key_has_read(
 
     monkeypatch.setattr(key_deletion._Deletion, "prepare", prepare_and_clean)
     assert topic.delete_key(b"4") == 4
-    assert [one.offset for one in topic.read()] == [one for one in range(20) if cleanings <= one % 5 < 4]
+    assert [record.offset for record in topic.read()] == [offset for offset in range(20) if cleanings <= offset % 5 < 4]
 
 
 def test_delete_key_includes_records_that_are_scheduled_meanwhile(
@@ -243,7 +247,7 @@ def test_delete_key_includes_records_that_are_scheduled_meanwhile(
     topic.append(b"", key=b"bob", delay=3600)
     monkeypatch.setattr(key_deletion._Deletion, "prepare", prepare_and_schedule)
     assert topic.delete_key(b"bob") == 2
-    assert [one.key for one in topic.scheduled()] == [b"ann"]
+    assert [record.key for record in topic.scheduled()] == [b"ann"]
 
 
 def test_the_cleaner_runs_while_a_key_index_is_built(
@@ -264,7 +268,9 @@ def test_the_cleaner_runs_while_a_key_index_is_built(
     monkeypatch.setattr(key_index.KeyIndexBuilder, "index_chunk", step_and_clean)
     topic.alter(key_index=True)
     assert merged[0] == 30
-    assert [[one.offset for one in topic.read(key=key)] for key in keys[:5]] == [[*range(n, 30, 5)] for n in range(5)]
+    assert [[record.offset for record in topic.read(key=key)] for key in keys[:5]] == [
+        [*range(n, 30, 5)] for n in range(5)
+    ]
 
 
 def test_an_append_evicts_segments_that_are_partly_live(open_store: OpenStore, path: Path) -> None:
@@ -328,7 +334,7 @@ def test_appends_make_room_between_the_steps_of_a_purge(open_store: OpenStore, p
 
     assert not store.compact(purge=True, progress=append).problems
     assert readings.end_offsets()[0] * 2 * len(VALUE) > BOUND
-    assert [one.value for one in users.read()] == [VALUE] * 30
+    assert [record.value for record in users.read()] == [VALUE] * 30
     assert not any(b"a secret" in file.read_bytes() for file in journal_files(path))
 
 
@@ -343,4 +349,4 @@ def test_a_vacuum_does_not_join_a_logs_copies_in_one_segment(open_store: OpenSto
     store.close()
     before, after, _ = kafkalite.vacuum(path)
     assert after < before
-    assert {one.size for one in engine_of(open_store(path)).journal.segments.extents()} == {FIRST_SIZE}
+    assert {extent.size for extent in engine_of(open_store(path)).journal.segments.extents()} == {FIRST_SIZE}

@@ -37,19 +37,21 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     (first,) = orders.read(0)
     assert (first.key, first.value, first.timestamp_ms) == (b"alice", b"first", TIMESTAMP_MS)
     assert list(first.headers) == [("trace", b"\x01")]
-    assert [(one.offset, one.value) for one in orders.read(1)] == [(one, b"%d" % one) for one in range(2, 5)]
+    assert [(record.offset, record.value) for record in orders.read(1)] == [
+        (offset, b"%d" % offset) for offset in range(2, 5)
+    ]
     assert orders.append(b"new", partition=1).offset == 5
     with pytest.raises(UnknownTopicError):
         store.topic("deleted", create=False)
-    assert [one.value for one in store.topic("results").read()] == [b"committed"]
+    assert [record.value for record in store.topic("results").read()] == [b"committed"]
     with store.consumer_group("billing", "jobs") as group:
-        assert [one.value for one in group.records(until="end")] == [b"c"]
+        assert [record.value for record in group.records(until="end")] == [b"c"]
     with store.share_group("workers", "jobs") as workers:
-        assert sorted(one.offset for one in workers.records(until="end")) == [1, 2]
+        assert sorted(record.offset for record in workers.records(until="end")) == [1, 2]
     table = store.topic("table")
-    assert [(one.offset, one.value) for one in table.read() if one.value] == [(7, b"7"), (8, b"8")]
-    assert {one.key: one.value for one in table.items()} == {b"1": b"7", b"2": b"8"}
+    assert [(record.offset, record.value) for record in table.read() if record.value] == [(7, b"7"), (8, b"8")]
+    assert {record.key: record.value for record in table.items()} == {b"1": b"7", b"2": b"8"}
     mails = store.topic("mails")
-    assert [(one.deliver_at, one.value) for one in mails.scheduled()] == [(DUE, b"later")]
+    assert [(record.deliver_at, record.value) for record in mails.scheduled()] == [(DUE, b"later")]
     assert not list(mails.read())
     assert (mails.cancel(next(mails.scheduled()).schedule_id), mails.scheduled_count()) == (True, 0)

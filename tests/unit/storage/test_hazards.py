@@ -43,8 +43,8 @@ def test_repair_salvages_an_overwritten_store(
     tmp_path: Path, name: str, junk: bytes, size: int, has_index: bool
 ) -> None:
     values = filled(path := tmp_path / name, size=size)
-    for one in journal_of(path)[:2]:
-        with one.open("r+b") as file:
+    for segment_path in journal_of(path)[:2]:
+        with segment_path.open("r+b") as file:
             file.write(junk)
     if not has_index:
         resolve(path).index.unlink()
@@ -56,8 +56,8 @@ def test_repair_salvages_an_overwritten_store(
     report = kafkalite.repair(path)
     with kafkalite.connect(path) as store:
         (topic,) = report.recovered or ["orders"]
-        found = [(one.offset, one.value) for one in store.topic(topic).read()]
-        assert found == [one for one in enumerate(values) if one[1] in left] != []
+        surviving = [(record.offset, record.value) for record in store.topic(topic).read()]
+        assert surviving == [entry for entry in enumerate(values) if entry[1] in left] != []
         assert store.check().ok
 
 
@@ -76,7 +76,7 @@ def test_an_older_copy_written_over_a_closed_store_opens(tmp_path: Path) -> None
     filled(path)
     shutil.copy(tmp_path / "copy", path)
     with kafkalite.connect(path) as store:
-        assert [one.value for one in store.topic("orders").read()] == values
+        assert [record.value for record in store.topic("orders").read()] == values
 
 
 def test_shared_folders_are_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,7 +104,9 @@ def test_a_shared_file_or_directory_is_refused_through_a_link(path: Path, monkey
     filled(path, 1)
     (link := path.with_stem("link")).symlink_to(path)
     for mount in (resolve(path).file, resolve(path).directory):
-        monkeypatch.setattr(disk, "file_system_type", lambda one, mount=mount: "virtiofs" if one == mount else "ext4")
+        monkeypatch.setattr(
+            disk, "file_system_type", lambda directory, mount=mount: "virtiofs" if directory == mount else "ext4"
+        )
         with pytest.raises(StoreLocationError, match="virtiofs"):
             kafkalite.connect(link)
 

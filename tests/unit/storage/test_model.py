@@ -1,6 +1,6 @@
 """Model-based test: a store behaves like a dictionary of lists.
 
-Whatever comes between, closing, a killed process, another boot, a lost index: all is there again.
+All records survive closing the store, a killed process, a reboot, and the loss of the index.
 """
 
 import pytest

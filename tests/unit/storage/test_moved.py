@@ -17,8 +17,8 @@ pytestmark = pytest.mark.needs("movable")
 
 
 def remove(path: Path) -> None:
-    for one in files_of(path):
-        shutil.rmtree(one) if one.is_dir() else one.unlink()
+    for file in files_of(path):
+        shutil.rmtree(file) if file.is_dir() else file.unlink()
 
 
 @pytest.mark.slow
@@ -96,14 +96,14 @@ def test_new_store_in_the_directory_of_a_deleted_one_is_not_touched(tmp_path: Pa
     path = tmp_path / "store"
     old = open_store(path, durability="none")
     fill(old, b"old", 5)
-    for one in path.iterdir():
-        shutil.rmtree(one) if one.is_dir() else one.unlink()
+    for file in path.iterdir():
+        shutil.rmtree(file) if file.is_dir() else file.unlink()
     new = open_store(path)
     of_new = fill(new, b"new", 5)
-    names = sorted(one.name for one in path.iterdir())
+    names = sorted(entry.name for entry in path.iterdir())
     with pytest.raises(StoreGoneError, match="was deleted"):
         fill(old, b"lost")
     with pytest.raises(StoreGoneError, match="was deleted"):
         old.close()
-    assert sorted(one.name for one in path.iterdir()) == names
+    assert sorted(entry.name for entry in path.iterdir()) == names
     assert values(new) == of_new

@@ -1,4 +1,4 @@
-"""Opening and closing: creation at every step, which index is trusted, what is refused and left as it was."""
+"""Opening and closing: each step of creation, which index is trusted, and which stores are rejected unmodified."""
 
 import os
 import shutil
@@ -279,10 +279,10 @@ def _another_database(path: Path) -> None:
 
 
 def _another_schema(path: Path) -> None:
-    found = state_of(path)
+    block = state_of(path)
     file = resolve(path).file
     with file.open("r+b") as stream:
-        changed = found._replace(index_schema=index.SCHEMA + 1, generation=found.generation + 1)
+        changed = block._replace(index_schema=index.SCHEMA + 1, generation=block.generation + 1)
         stream.seek(changed.generation % 2 * superblock.SLOT_SIZE)
         stream.write(superblock.encode(changed))
 

@@ -223,9 +223,9 @@ def test_frame_torn_at_every_eighth_byte_is_truncated(path: Path, tmp_path: Path
 @pytest.mark.slow
 def test_torn_tail_of_a_store_that_flushes_at_close_is_truncated_at_the_tear(path: Path, tmp_path: Path) -> None:
     crashed(path, "none")
-    for number, found in enumerate(user_frames(path)):
+    for number, stored in enumerate(user_frames(path)):
         place = copied(path, tmp_path, f"copy{number}")
-        flip(place, found.position + frame.HEADER_SIZE + 3)
+        flip(place, stored.position + frame.HEADER_SIZE + 3)
         assert recovered(place) == NAMES[:number]
 
 
@@ -234,11 +234,11 @@ def test_commit_over_several_logs_is_atomic(path: Path, tmp_path: Path) -> None:
     store.topic("t").append(b"before")
     store.topic("u", partitions=3)
     engine_of(store).commit(Operation([Append(LOG + number, batch(b"x")) for number in range(4)]))
-    frames = [found for found in frames_of(path) if found.log_id >= LOG and found.length][-4:]
+    frames = [stored for stored in frames_of(path) if stored.log_id >= LOG and stored.length][-4:]
     abandon(store)
-    for number, found in enumerate(frames):
+    for number, damaged_frame in enumerate(frames):
         place = copied(path, tmp_path, f"copy{number}")
-        flip(place, found.position + 60)
+        flip(place, damaged_frame.position + 60)
         with kafkalite.connect(place) as again:
             assert values(again) == [b"before"]
             assert values(again, "u") == []
@@ -305,16 +305,16 @@ def test_flipped_bit_in_acknowledged_data_raises_and_discards_nothing(path: Path
     crashed(path)
     frames = user_frames(path)
     random_ = random.Random(5)
-    for number, found in enumerate(frames[:-1]):
-        for where_ in (random_.randrange(4), random_.randrange(4, 40), random_.randrange(40, 40 + found.length)):
+    for number, stored in enumerate(frames[:-1]):
+        for where_ in (random_.randrange(4), random_.randrange(4, 40), random_.randrange(40, 40 + stored.length)):
             place = copied(path, tmp_path, f"copy{number}-{where_}")
-            flip(place, found.position + where_, random_.randrange(8))
+            flip(place, stored.position + where_, random_.randrange(8))
             before = {extent.number: extent.size for extent in extents_of(place)}
             with pytest.raises(CorruptRecordError, match="acknowledged"):
                 kafkalite.connect(place)
             assert {extent.number: extent.size for extent in extents_of(place)} == before
             assert not resolve(place).index.exists()
-            flip(place, found.position + where_, 0)
+            flip(place, stored.position + where_, 0)
 
 
 def test_any_flipped_bit_gives_an_error_or_a_prefix(path: Path, tmp_path: Path) -> None:
@@ -326,10 +326,10 @@ def test_any_flipped_bit_gives_an_error_or_a_prefix(path: Path, tmp_path: Path) 
         place = copied(path, tmp_path, f"copy{number}")
         flip(place, segment.position_of(1, random_.randrange(segment.byte_of(last.end))), random_.randrange(8))
         try:
-            found = recovered(place)
+            surviving = recovered(place)
         except KafkaliteError:
             continue
-        assert found in (NAMES, NAMES[:-1])
+        assert surviving in (NAMES, NAMES[:-1])
 
 
 def test_any_flipped_bit_of_a_closed_store_is_noticed(path: Path, tmp_path: Path) -> None:
@@ -374,15 +374,15 @@ def test_every_truncation_gives_an_error_or_a_prefix(path: Path, tmp_path: Path,
     start = where(path, segment.position_of(1, 0))[1]
     lengths = {0, 1, 95, 96, 97, 4095, 4096, 4097, 8191, 8192, 8193, 8288, size - 1, size - 4096}
     lengths |= {start + segment.byte_of(tail) + shift for shift in (-1, 0, 1)}
-    lengths |= {start + segment.byte_of(found.position) for found in user_frames(path)}
+    lengths |= {start + segment.byte_of(stored.position) for stored in user_frames(path)}
     for length in sorted(lengths):
         place = copied(path, tmp_path, f"copy{length}")
         os.truncate(place if place.is_file() else place / file.name, length)
         try:
             with kafkalite.connect(place) as store:
                 if length:
-                    found = values(store)
-                    assert found == NAMES[: len(found)]
+                    surviving = values(store)
+                    assert surviving == NAMES[: len(surviving)]
                 assert store.check().ok
         except KafkaliteError:
             continue
@@ -417,7 +417,7 @@ def test_a_segment_that_is_missing_from_the_middle_is_an_error(path: Path, tmp_p
 @pytest.mark.parametrize("number", [1, 2, 3])
 def test_a_damaged_end_of_a_segment_in_the_middle_is_an_error(path: Path, tmp_path: Path, number: int) -> None:
     place = copied(rolled(path)[0], tmp_path, "copy")
-    ends = [found for found in frames_of(place) if found.kind == frame.END]
+    ends = [stored for stored in frames_of(place) if stored.kind == frame.END]
     flip(place, ends[number - 1].position + 20)
     with pytest.raises(CorruptRecordError):
         kafkalite.connect(place)
@@ -437,10 +437,10 @@ def test_segment_of_another_store_is_neither_used_nor_removed(tmp_path: Path) ->
 def test_an_error_leaves_the_store_as_it_was(path: Path, tmp_path: Path) -> None:
     place = copied(crashed(path), tmp_path, "copy")
     flip(place, user_frames(path)[2].position + 60)
-    before = size_of(place), state_of(place), [found.position for found in frames_of(place)]
+    before = size_of(place), state_of(place), [stored.position for stored in frames_of(place)]
     for _ in range(2):
         with pytest.raises(CorruptRecordError):
             kafkalite.connect(place)
-    assert (size_of(place), state_of(place), [found.position for found in frames_of(place)]) == before
+    assert (size_of(place), state_of(place), [stored.position for stored in frames_of(place)]) == before
     flip(place, user_frames(path)[2].position + 60)
     assert recovered(place) == NAMES

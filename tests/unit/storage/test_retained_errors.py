@@ -32,11 +32,11 @@ def full_disk() -> Iterator[None]:
 
 
 def open_files(directory: Path) -> list[Path]:
-    found = []
+    targets = []
     for link in Path("/proc/self/fd").iterdir():
         with suppress(FileNotFoundError):
-            found.append(link.readlink())
-    return [path for path in found if path.is_relative_to(directory)]
+            targets.append(link.readlink())
+    return [path for path in targets if path.is_relative_to(directory)]
 
 
 def fail_to_send(path: Path) -> BaseException | None:

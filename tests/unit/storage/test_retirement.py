@@ -1,4 +1,4 @@
-"""A replica that its host has replaced is never read again through a handle that had it open."""
+"""Once its host has replaced a replica, handles that had the replica open can no longer read it."""
 
 import asyncio
 import shutil

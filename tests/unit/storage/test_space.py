@@ -41,7 +41,7 @@ def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: ka
             clicks.append(VALUE)
             if not number % 10:
                 kept.append(b"%d" % number)
-    assert [record.value for record in kept.read()] == [b"%d" % one for one in range(0, number + 1, 10)]
+    assert [record.value for record in kept.read()] == [b"%d" % index for index in range(0, number + 1, 10)]
     assert len(list(clicks.read())) >= MIB // len(VALUE)
 
 
@@ -255,7 +255,7 @@ def test_a_full_store_can_cancel_scheduled_records(store: kafkalite.Store, path:
     with bounded(path):
         fill(lambda _: topic.append(VALUE, delay=9999))
         fill(lambda _: topic.append(VALUE[:5000]))
-        assert {topic.cancel(one.schedule_id) for one in topic.scheduled()} == {True}
+        assert {topic.cancel(record.schedule_id) for record in topic.scheduled()} == {True}
         topic.append(VALUE, delay=9999)
 
 

@@ -57,7 +57,7 @@ def test_a_higher_priority_has_at_least_as_much_room(usage: Usage) -> None:
 )
 def test_who_may_fill_a_segment_from_the_reserve(free_kib: int, state_kib: int, lowest: Priority) -> None:
     usage = Usage(0, GIB, 0, free_kib * KIB, state_kib * KIB)
-    assert min(one for one in Priority if may_fill_segment(usage, one)) is lowest
+    assert min(priority for priority in Priority if may_fill_segment(usage, priority)) is lowest
 
 
 def test_segment_limit() -> None:

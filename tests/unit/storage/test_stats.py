@@ -20,10 +20,10 @@ __all__ = ["path"]  # fixtures
 
 def test_counters_of_a_new_store_are_zero(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        found = store.admin.stats()
-        assert (found.commits, found.batches, found.records, found.flushes, found.appended_bytes) == (0,) * 5
-        assert (found.topics, found.partitions, found.segments) == (0, 0, 1)
-        assert (found.mean_flush_ms, found.commits_per_flush) == (0.0, 0.0)
+        totals = store.admin.stats()
+        assert (totals.commits, totals.batches, totals.records, totals.flushes, totals.appended_bytes) == (0,) * 5
+        assert (totals.topics, totals.partitions, totals.segments) == (0, 0, 1)
+        assert (totals.mean_flush_ms, totals.commits_per_flush) == (0.0, 0.0)
         assert store.check().ok
 
 
@@ -47,9 +47,9 @@ def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None
         assert (store.admin.stats().records, store.admin.stats().commits) == (before.records, before.commits)
     resolve(path).index.unlink()
     with unsealed(path) as store:
-        found = store.admin.stats()
-        assert (found.records, found.commits, found.flushes) == (0, 0, 0)
-        assert found.era == before.era + 1
+        totals = store.admin.stats()
+        assert (totals.records, totals.commits, totals.flushes) == (0, 0, 0)
+        assert totals.era == before.era + 1
         assert [record.value for record in store.topic("t").read()] == [b"x"]
         assert store.check().ok
 
@@ -77,9 +77,9 @@ def test_a_failed_or_repeated_operation_is_not_counted(path: Path) -> None:
 
 def test_stats_by_name(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        found = store.admin.stats()
-        assert found.as_dict()["segments"] == found.segments
-        assert set(found.as_dict()) >= {"topics", "commits", "flush_seconds", "index_bytes"}
+        totals = store.admin.stats()
+        assert totals.as_dict()["segments"] == totals.segments
+        assert set(totals.as_dict()) >= {"topics", "commits", "flush_seconds", "index_bytes"}
         assert store.check().ok
 
 
@@ -152,8 +152,8 @@ def test_a_damaged_batch_makes_the_record_count_unknown(path: Path, monkeypatch:
                     "read",
                     lambda at, size, wrong=wrong: read(at, size) if next(wrong, None) is None else bytes(size),
                 )
-                (found,) = PartitionWatch(engine).poll()
-            assert (found.end_offset, found.records) == (2, records)
+                (partition_stats,) = PartitionWatch(engine).poll()
+            assert (partition_stats.end_offset, partition_stats.records) == (2, records)
 
 
 def test_stats_show_a_running_cleaning(path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Forged stores: their checksums are right, and their index is deleted, as SECURITY.md advises for a stranger's."""
+"""Forged stores with valid checksums. Their index is deleted first, as SECURITY.md advises for untrusted stores."""
 
 import tracemalloc
 from pathlib import Path
@@ -130,7 +130,8 @@ def test_a_repair_does_not_fill_an_impossible_gap(tmp_path: Path, offset: int) -
     path = forge(tmp_path, payload([b"far"]))
     salvage = Salvage(resolve(path))
     commits = [
-        [one._replace(base_offset=offset) if one[:2] == (LOG, 1) else one for one in some] for some in salvage.commits()
+        [entry._replace(base_offset=offset) if entry[:2] == (LOG, 1) else entry for entry in commit]
+        for commit in salvage.commits()
     ]
     with patch.object(salvage, "commits", return_value=commits):
         build(resolve(far := tmp_path / "far.klite"), salvage)
@@ -162,7 +163,7 @@ def test_empty_partitions_take_no_memory(tmp_path: Path) -> None:
 
 
 def test_computed_log_ids_match_a_list() -> None:
-    found, expected = log_ids_of([[20, 2], [100, 1100], [50, 1]]), [20, 21, *range(100, 1200), 50]
-    assert list(found) == found[:] == expected
-    assert (found[-1], found[1:4]) == (50, expected[1:4])
-    assert list(map(found.index, expected)) == list(range(len(found)))
+    log_ids, expected = log_ids_of([[20, 2], [100, 1100], [50, 1]]), [20, 21, *range(100, 1200), 50]
+    assert list(log_ids) == log_ids[:] == expected
+    assert (log_ids[-1], log_ids[1:4]) == (50, expected[1:4])
+    assert list(map(log_ids.index, expected)) == list(range(len(log_ids)))

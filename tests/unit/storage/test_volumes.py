@@ -1,4 +1,4 @@
-"""A new volume is not quite empty, and cannot be renamed."""
+"""A store at the root of a mounted volume, which has entries of its own and cannot be renamed."""
 
 import os
 from pathlib import Path

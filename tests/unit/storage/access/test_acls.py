@@ -1,4 +1,4 @@
-"""ACLs: what the store keeps, and for how long."""
+"""How ACLs are stored, and for how long."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Users: what the store keeps of a password, and for how long."""
+"""How the credentials of users are stored, and for how long."""
 
 import hmac
 from base64 import b64decode, b64encode
@@ -15,18 +15,18 @@ from kafkalite.storage.access import users
 
 
 def proof_is(store: kafkalite.Store, name: str, password: str) -> bool:
-    found = users.credentials(engine_of(store), name)
-    return set(found) == set(MECHANISMS) and all(
-        credential.matches(password.encode(), mechanism) for mechanism, credential in found.items()
+    credentials = users.credentials(engine_of(store), name)
+    return set(credentials) == set(MECHANISMS) and all(
+        credential.matches(password.encode(), mechanism) for mechanism, credential in credentials.items()
     )
 
 
 def test_keys_are_derived_as_in_the_scram_rfc() -> None:
     """The example of RFC 7677."""
-    found = users.derive_credential(b"pencil", "SCRAM-SHA-256", b64decode("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
+    credential = users.derive_credential(b"pencil", "SCRAM-SHA-256", b64decode("W22ZaJ0SNY7soEsUEjb6gQ=="), 4096)
     nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
     messages = f"n=user,r={nonce[:20]},r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,c=biws,r={nonce}"
-    signature = hmac.digest(found.server_key, messages.encode(), "sha256")
+    signature = hmac.digest(credential.server_key, messages.encode(), "sha256")
     assert b64encode(signature) == b"6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
 
 
@@ -54,9 +54,9 @@ def test_password_is_not_stored(path: Path, open_store: Callable[..., kafkalite.
         store.admin.add_user("alice", "correct horse")
         assert "correct" not in repr(users.credentials(engine_of(store), "alice"))
         files = [path, *path.parent.rglob("*")]
-        found = b"".join(file.read_bytes() for file in files if file.is_file())
-    assert b"alice" in found
-    assert b"correct" not in found
+        contents = b"".join(file.read_bytes() for file in files if file.is_file())
+    assert b"alice" in contents
+    assert b"correct" not in contents
 
 
 @pytest.mark.parametrize("name", ["", "two words", "é", "a" * 250, "a\0b", None])

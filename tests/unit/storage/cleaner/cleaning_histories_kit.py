@@ -54,9 +54,9 @@ class History:
         self.added(name, self.store.topic(name).append(value, key=key).offset, [(key, value)])
 
     def append_many(self) -> None:
-        name, some = self.draw.choice(list(self.written)), [self.record() for _ in range(self.draw.randrange(1, 20))]
-        keys, values = zip(*some, strict=True)
-        self.added(name, self.store.topic(name).append_many(values, keys=keys)[0].start, some)
+        name, records = self.draw.choice(list(self.written)), [self.record() for _ in range(self.draw.randrange(1, 20))]
+        keys, values = zip(*records, strict=True)
+        self.added(name, self.store.topic(name).append_many(values, keys=keys)[0].start, records)
 
     def append_singly(self) -> None:
         name = self.draw.choice(list(self.written))
@@ -68,7 +68,7 @@ class History:
         topic = self.store.topic(name)
         count = sum(record.key == key for record in topic.read())
         assert topic.delete_key(key) == count
-        self.deleted[name] |= {offset for offset, one, _ in self.written[name] if one == key}
+        self.deleted[name] |= {offset for offset, record_key, _ in self.written[name] if record_key == key}
         if name == "keyed" and count:
             self.added(name, len(self.written[name]), [(key, None)])
 
@@ -120,8 +120,8 @@ class History:
         assert report.ok, report
         for name, written in self.written.items():
             topic, start = self.store.topic(name), self.starts[name]
-            found = [(record.offset, record.key, record.value) for record in topic.read()]
-            expected = [one for one in written if one[0] >= start and one[0] not in self.deleted[name]]
+            actual = [(record.offset, record.key, record.value) for record in topic.read()]
+            expected = [record for record in written if record[0] >= start and record[0] not in self.deleted[name]]
             for key in {key for _, key, _ in written}:
                 history = [record for record in topic.read() if record.key == key]
                 assert list(topic.read(key=key)) == history
@@ -130,14 +130,16 @@ class History:
             ends = topic.end_offsets()
             assert ends == {0: len(written)}
             if name == "keyed":
-                assert set(found) <= set(expected)
-                found, expected = latest(found), latest(expected)
-            assert found == expected
+                assert set(actual) <= set(expected)
+                actual, expected = latest(actual), latest(expected)
+            assert actual == expected
 
 
 def latest(records: Records) -> Records:
     """The last record of each key that is not deleted."""
-    return sorted(one for one in {key: (offset, key, value) for offset, key, value in records}.values() if one[2])
+    return sorted(
+        record for record in {key: (offset, key, value) for offset, key, value in records}.values() if record[2]
+    )
 
 
 def tell(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch, steps: int) -> None:

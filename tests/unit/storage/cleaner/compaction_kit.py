@@ -19,8 +19,8 @@ def clean(store: kafkalite.Store) -> None:
 
 def kept(store: kafkalite.Store, name: str = "t") -> Kept:
     """The last value of each key, deleted ones left out, for a reader from the beginning."""
-    found = {record.key: record.value for record in store.topic(name, create=False).read()}
-    return {key: value for key, value in found.items() if value is not None}
+    latest = {record.key: record.value for record in store.topic(name, create=False).read()}
+    return {key: value for key, value in latest.items() if value is not None}
 
 
 def write(store: kafkalite.Store, seed: int, count: int = 300) -> None:
@@ -61,8 +61,8 @@ def killed_at(path: Path, tmp_path: Path, step: int, monkeypatch: pytest.MonkeyP
     _, expected = compacted_until(place, step)
     copy = copied(place, tmp_path, f"copy-{step}")
     with monkeypatch.context() as patch:
-        for found in (place, copy, place):
-            with kafkalite.connect(found) as store:
+        for location in (place, copy, place):
+            with kafkalite.connect(location) as store:
                 assert kept(store) == expected
                 assert store.check().ok
                 clean(store)

@@ -24,4 +24,4 @@ def stored(store: Store, name: str = "t") -> list[Envelope]:
 
 
 def seen(topic: Topic[Any, Any]) -> list[Any]:
-    return [(record, some.leader_epoch, some.timestamp_type) for some in topic.batches() for record in some]
+    return [(record, batch.leader_epoch, batch.timestamp_type) for batch in topic.batches() for record in batch]

@@ -58,7 +58,9 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
 def contents(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
     """As the independent reader returns them."""
     return {
-        (topic.name, at): [(one.offset, one.timestamp_ms, one.key, one.value, one.headers) for one in topic.read(at)]
+        (topic.name, at): [
+            (record.offset, record.timestamp_ms, record.key, record.value, record.headers) for record in topic.read(at)
+        ]
         for topic in map(store.topic, store.topics())
         for at in range(topic.partition_count)
     }
@@ -66,14 +68,14 @@ def contents(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
 
 def expected_of(store: Store) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
     """The contents after compaction."""
-    found = contents(store)
-    return found | {("table", 0): found["table", 0][-1:]}
+    records = contents(store)
+    return records | {("table", 0): records["table", 0][-1:]}
 
 
 def verify_purged(store: Store, path: Path, expected: object) -> None:
     assert search_store(path, GONE) == {}
     assert contents(store) == expected == independent_reader.read(path)
-    assert [one.value for one in store.topic("kept").scheduled()] == [
+    assert [record.value for record in store.topic("kept").scheduled()] == [
         text("pending", size) for size in (30, 200, 3000, 20_000)
     ]
     assert store.check().ok

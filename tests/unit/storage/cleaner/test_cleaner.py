@@ -214,7 +214,7 @@ def test_backup_and_repair_omit_removed_records(path: Path, open_store: Open, tm
     flip(target, frames_of(target, 0)[0].position + 60)
     report = kafkalite.repair(target)
     assert report.outcome == "journal"
-    assert all(one.log_id == 0 for one in report.lost), "what was removed is not lost"
+    assert all(loss.log_id == 0 for loss in report.lost), "what was removed is not lost"
     again = open_store(target)
     assert [value for name in again.topics() for value in values(again, name)].count(b"last") == 1
 
@@ -405,7 +405,7 @@ def test_unused_transactional_id_expires_after_a_week(
             transaction.send(topic, value)
 
     def known() -> list[str]:
-        return engine_of(store).read(lambda snapshot: [one.name for one in transactional_ids(snapshot)])
+        return engine_of(store).read(lambda snapshot: [entry.name for entry in transactional_ids(snapshot)])
 
     manual_clock.jump(6 * day)
     commit(used, b"1")
@@ -558,15 +558,15 @@ def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(op
     for number in range(1, 4):
         engine_of(store).commit(append(b"%d" % number, base_sequence=number, **fields))
     fill(filler, 6)
-    for one in (topic, filler):
-        one.delete_records(one.end_offsets())
+    for emptied in (topic, filler):
+        emptied.delete_records(emptied.end_offsets())
     clean(store)
     abandon(store)
     resolve(path).index.unlink()
     again = open_store(path)
     assert again.topic("t").end_offsets() == {0: 4}
     assert engine_of(again).commit(append(b"4", base_sequence=4, **fields)).offsets == [4]
-    assert any(one.header and one.header.link for one in extents_of(path)), "some segment was freed"
+    assert any(extent.header and extent.header.link for extent in extents_of(path)), "some segment was freed"
 
 
 def test_log_end_offset_is_stable_while_rows_are_deleted(

@@ -63,22 +63,22 @@ class Log:
     def compact(self, now_ms: int = NOW, remembered: Sequence[int] = ()) -> int:
         """Compact all that is decided; returns how many batches were replaced."""
         latest = KeyOffsetMap()
-        for one in self.read():
-            latest.add(one)
+        for stored in self.read():
+            latest.add(stored)
         end = latest.first_undecided()
-        some = [one for one in self.read() if end is None or one.row.last_offset < end]
+        cleanable = [candidate for candidate in self.read() if end is None or candidate.row.last_offset < end]
         if end is not None:
             latest = KeyOffsetMap()
-            for one in some:
-                latest.add(one)
-        rests = (filter_batch(one, latest, remembered, now_ms, 1000) for one in some)
+            for stored in cleanable:
+                latest.add(stored)
+        rests = (filter_batch(candidate, latest, remembered, now_ms, 1000) for candidate in cleanable)
         replaced = 0
         for copy in compacted(LOG, rests):
             data = copy.batch.prefix(copy.base_offset, 0) + copy.batch.fields + copy.batch.payload
             first = next(
-                number for number, one in enumerate(self.batches) if parse(one).base_offset == copy.base_offset
+                number for number, encoded in enumerate(self.batches) if parse(encoded).base_offset == copy.base_offset
             )
-            assert [parse(one).last_offset for one in self.batches[first : first + len(copy.replaced)]] == [
+            assert [parse(encoded).last_offset for encoded in self.batches[first : first + len(copy.replaced)]] == [
                 row.last_offset for row in copy.replaced
             ]
             self.batches[first : first + len(copy.replaced)] = [data]
@@ -87,12 +87,12 @@ class Log:
 
     def records(self) -> list[tuple[int, int, bytes | None, bytes | None]]:
         """Offset, timestamp, key and value of each record but control records."""
-        found = []
+        decoded = []
         for data in self.batches:
             envelope, columns = batches.decode(data)
             if not envelope.is_control:
-                found += zip(columns.offsets, columns.timestamps_ms, columns.keys, columns.values, strict=True)
-        return found
+                decoded += zip(columns.offsets, columns.timestamps_ms, columns.keys, columns.values, strict=True)
+        return decoded
 
 
 def keyed(*records: tuple[bytes | None, bytes | None], **fields: Any) -> SealedBatch:
@@ -107,8 +107,8 @@ def test_the_latest_record_of_each_key_stays_under_its_offset() -> None:
     log.add(keyed((b"c", b"4"), (b"a", b"5"), base_timestamp=9))
     assert log.compact() == 3
     assert log.records() == [(1, 1, b"b", b"2"), (2, 1, None, b"x"), (4, 9, b"c", b"4"), (5, 9, b"a", b"5")]
-    (one,) = log.read()
-    assert (one.envelope.base_offset, one.envelope.last_offset, one.envelope.max_timestamp) == (0, 5, 9)
+    (stored,) = log.read()
+    assert (stored.envelope.base_offset, stored.envelope.last_offset, stored.envelope.max_timestamp) == (0, 5, 9)
     assert log.compact() == 0, "nothing is left to do"
 
 
@@ -139,7 +139,7 @@ def test_transactions_become_plain_records_once_they_are_decided() -> None:
     log.add(keyed((b"a", b"behind")))
     log.compact()
     assert [value for _, _, _, value in log.records()] == [b"0", b"committed", b"open", b"behind"]
-    assert [parse(one).is_transactional for one in log.batches] == [False, True, False]
+    assert [parse(data).is_transactional for data in log.batches] == [False, True, False]
     log.add(control.encode(control.COMMIT, producer_id=7, producer_epoch=0, coordinator_epoch=0, timestamp_ms=2))
     log.compact()
     assert [value for _, _, _, value in log.records()] == [b"committed", b"open", b"behind"]
@@ -151,8 +151,8 @@ def test_the_values_of_an_undecided_transaction_are_not_kept_in_memory() -> None
     for number in range(20):
         log.add(keyed((b"%d" % number, bytes(1_000_000)), producer_id=7, producer_epoch=0, attributes=TRANSACTIONAL))
     tracemalloc.start()
-    for one in log.read():
-        latest.add(one)
+    for stored in log.read():
+        latest.add(stored)
     held, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert latest.first_undecided() == 0
@@ -164,14 +164,15 @@ def test_the_last_batches_of_a_producer_keep_their_sequence_without_records() ->
     for number in range(3):
         log.add(keyed((b"a", b"%d" % number), producer_id=7, producer_epoch=0, base_sequence=number))
     log.compact(remembered=(1, 2))
-    assert [(parse(one).base_sequence, parse(one).count) for one in log.batches] == [(-1, 0), (1, 0), (2, 1)]
+    assert [(parse(data).base_sequence, parse(data).count) for data in log.batches] == [(-1, 0), (1, 0), (2, 1)]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int) -> None:
     draw = random.Random(seed)
-    log, now = Log(), NOW
+    log = Log()
+    now = NOW
     encoders = (native.encode, v2_batches.encode)
     for _ in range(8):
         for _ in range(draw.randrange(30)):
@@ -192,13 +193,13 @@ def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int
         log.compact(now)
         after = log.records()
         assert set(after) <= set(before)
-        assert {key: found for key, found in latest.items() if found[1] is not None} == {
+        assert {key: entry for key, entry in latest.items() if entry[1] is not None} == {
             key: (offset, value) for offset, _, key, value in after if value is not None
         }
         assert len({key for _, _, key, _ in after}) == len(after)
         assert after == sorted(after)
-        ends = [0, *(parse(one).last_offset + 1 for one in log.batches)]
-        assert [parse(one).base_offset for one in log.batches] == ends[:-1]
+        ends = [0, *(parse(data).last_offset + 1 for data in log.batches)]
+        assert [parse(data).base_offset for data in log.batches] == ends[:-1]
 
 
 # In a store
@@ -277,14 +278,14 @@ def test_repair_prefers_compacted_copies_to_the_originals(path: Path, open_store
     write(store, 4, 5)
     expected, end = kept(store), store.topic("t").end_offsets()
     store.close()
-    first, *_ = [found for found in frames_of(path, LOG) if not found.flags & frame.RELOCATED]
+    first, *_ = [stored for stored in frames_of(path, LOG) if not stored.flags & frame.RELOCATED]
     flip(path, first.position + 50)
     report = kafkalite.repair(path)
     assert (report.outcome, report.lost) == ("journal", [])
     again = open_store(path)
     assert (kept(again), again.topic("t").end_offsets()) == (expected, end)
     again.close()
-    copy = next(found for found in frames_of(path, LOG) if found.flags & frame.RELOCATED and found.length > 200)
+    copy = next(stored for stored in frames_of(path, LOG) if stored.flags & frame.RELOCATED and stored.length > 200)
     flip(path, copy.position + 150)
     (lost,) = kafkalite.repair(path).lost
     assert (lost.topic, lost.first) == ("t", parse(copy.batch).base_offset), "nothing else has these records any more"
@@ -313,8 +314,8 @@ def test_readers_and_groups_continue_during_compaction(open_store: Open, tmp_pat
     last: dict[bytes | None, bytes] = {}
     with store.consumer_group("g", topic) as group:
         for number in range(0, 3000, 100):
-            some = [b"%09d" % one + bytes(300) for one in range(number, number + 100)]
-            topic.append_many(some, keys=[b"%d" % (one % 30) for one in range(100)])
+            values = [b"%09d" % serial + bytes(300) for serial in range(number, number + 100)]
+            topic.append_many(values, keys=[b"%d" % (serial % 30) for serial in range(100)])
             clean(store)
             last |= {record.key: record.value for record in group.records(until="end")}
     done.set()
@@ -344,12 +345,12 @@ def test_reader_with_cached_markers_finds_records_after_compaction(open_store: O
     reader = LogReader(engine_of(store), engine_of(store).topic("t"), 0, 0)
     assert reader.has_next()
     clean(store)
-    found = []
+    values = []
     while (fetched := reader.next_batch()) is not None:
-        found += fetched.columns.values
-    assert found[0] == b"before"
-    assert found[-2:] == [b"1", b"behind"]
-    assert len([one for one in frames_of(tmp_path / "s", LOG) if not one.flags & frame.RELOCATED]) == 4
+        values += fetched.columns.values
+    assert values[0] == b"before"
+    assert values[-2:] == [b"1", b"behind"]
+    assert len([stored for stored in frames_of(tmp_path / "s", LOG) if not stored.flags & frame.RELOCATED]) == 4
 
 
 @pytest.mark.parametrize(("kind", "next_kind"), [(control.COMMIT, control.ABORT), (control.ABORT, control.COMMIT)])
@@ -374,10 +375,10 @@ def test_the_marker_of_the_next_transaction_does_not_decide_about_a_compacted_on
     topic.append(b"after", key=b"after")  # a marker at the end would stay
     clean(store)
     transaction(1, next_kind)
-    found = {}
+    value_at = {}
     while (fetched := reader.next_batch()) is not None:
-        found |= dict(zip(fetched.columns.offsets, fetched.columns.values, strict=True))
-    assert found == {0: b"before", 3: b"after"} | ({1: b"0"} if kind == control.COMMIT else {4: b"1"})
+        value_at |= dict(zip(fetched.columns.offsets, fetched.columns.values, strict=True))
+    assert value_at == {0: b"before", 3: b"after"} | ({1: b"0"} if kind == control.COMMIT else {4: b"1"})
 
 
 def test_compaction_gets_past_a_transaction_that_began_before_more_keys_than_fit_into_memory(
@@ -418,9 +419,9 @@ def test_marker_after_an_open_transaction_counts(open_store: Open, tmp_path: Pat
     end(8, control.ABORT)
     end(7, control.COMMIT)
     clean(store)
-    assert [one.value for one in topic.read()] == [b"committed"]
+    assert [record.value for record in topic.read()] == [b"committed"]
     end(9, control.COMMIT)
-    assert [one.value for one in topic.read()] == [b"committed", b"open"]
+    assert [record.value for record in topic.read()] == [b"committed", b"open"]
 
 
 # Compaction changes only which records exist
@@ -447,7 +448,7 @@ def test_joined_batches_stay_within_the_limits_when_decompressed(
     before = list(topic.read())
     store.compact()
     assert list(topic.read()) == before
-    sizes = [len(one) for one in for_clients(store)]
+    sizes = [len(data) for data in for_clients(store)]
     assert len(sizes) <= 150
     assert max(sizes) <= min(max_message_bytes, compaction.COPY_BYTES)
 
@@ -474,7 +475,7 @@ def test_the_extreme_timestamps_survive_being_joined(open_store: Open, tmp_path:
             engine_of(store).append([Append(LOG, sent)])
     assert store.compact().problems == ()
     assert [record.timestamp_ms for record in topic.read()] == timestamps * 2
-    assert [list(batches.decode(one)[1].timestamps_ms) for one in for_clients(store)] == [timestamps] * 2
+    assert [list(batches.decode(data)[1].timestamps_ms) for data in for_clients(store)] == [timestamps] * 2
 
 
 @pytest.mark.parametrize("policy", ["compact,delete", "delete"])

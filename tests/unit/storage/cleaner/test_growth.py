@@ -1,4 +1,4 @@
-"""A cleaning costs what has changed, and an idle store writes nothing."""
+"""The cost of a cleaning depends only on what has changed, and an idle store writes nothing."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -75,7 +75,7 @@ def test_cost_of_a_cleaning_does_not_depend_on_the_store(open_store: Open, tmp_p
         return idle, appended, rows_read(lambda: clean(store))
 
     small, large = cost(10), cost(40)
-    assert all(one <= other for one, other in zip(large, small, strict=True)), (small, large)
+    assert all(large_cost <= small_cost for large_cost, small_cost in zip(large, small, strict=True)), (small, large)
 
 
 def test_idle_cleaning_does_not_read_all_segments(open_store: Open, tmp_path: Path) -> None:

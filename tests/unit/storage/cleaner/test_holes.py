@@ -1,4 +1,4 @@
-"""Freeing space where a hole cannot be punched: not at present, or not on this file system."""
+"""Freeing space when hole punching fails temporarily, or the file system does not support it."""
 
 import contextlib
 import errno
@@ -43,8 +43,8 @@ def test_a_directory_store_needs_no_holes(
     store = filled(open_store, path)
     store.delete_topic("gone")
     store.backup(backup)
-    for one in (path, backup):
-        assert sum(file.stat().st_size for file in one.glob("*.segment")) < 4 * SEGMENT_BYTES
+    for directory in (path, backup):
+        assert sum(file.stat().st_size for file in directory.glob("*.segment")) < 4 * SEGMENT_BYTES
     assert warnings(caplog) == []
     assert values(open_store(backup)) == KEPT
     rebuilt = copied(path, tmp_path, "rebuilt")
@@ -52,7 +52,7 @@ def test_a_directory_store_needs_no_holes(
         assert values(again) == KEPT
     assert [record[3] for record in independent_reader.read(rebuilt)["t", 0]] == KEPT
     flip(rebuilt, frames_of(rebuilt, 16)[0].position + 200)
-    assert [(one.topic, one.first, one.last) for one in kafkalite.repair(rebuilt).lost] == [("t", 0, 0)]
+    assert [(loss.topic, loss.first, loss.last) for loss in kafkalite.repair(rebuilt).lost] == [("t", 0, 0)]
 
 
 def test_a_single_file_without_holes_reuses_its_space_and_removed_records_stay_removed(

@@ -1,4 +1,4 @@
-"""Rows of the key index: built while others append, refused for misplaced keys, checked, deleted when stale."""
+"""Key index rows: building them during appends, rejecting misplaced keys, checking them, and deleting stale ones."""
 
 import threading
 from collections.abc import Callable
@@ -51,7 +51,7 @@ def test_an_index_is_built_while_others_append(store: Store, monkeypatch: pytest
     assert store.check().ok
     for record in topic.items():
         assert record.key is not None
-        assert [one.offset for one in topic.read(key=record.key)][-1] == record.offset
+        assert [match.offset for match in topic.read(key=record.key)][-1] == record.offset
 
 
 def test_killed_index_build_has_no_effect(open_store: OpenStore, path: Path) -> None:
@@ -156,7 +156,7 @@ def test_the_last_records_of_a_long_history_begin_at_the_right_offset(store: Sto
     topic.append_many([b"v", b"v", None] * 1000, keys=[b"k", b"other", b"k"] * 1000)
     log_id = engine_of(store).topic("t").log_ids[0]
     for start, end, count in product((0, 700), (701, 2500, 3000), (1, 128, 129, 513, 2000, 2**40)):
-        offsets = [one for one in range(start, end) if one % 3 != 1]
-        found = engine_of(store).read(Snapshot.key_history_start, log_id, b"k", start, end, count)
-        assert found >= start
-        assert [one for one in offsets if one >= found] == offsets[-count:]
+        offsets = [offset for offset in range(start, end) if offset % 3 != 1]
+        history_start = engine_of(store).read(Snapshot.key_history_start, log_id, b"k", start, end, count)
+        assert history_start >= start
+        assert [offset for offset in offsets if offset >= history_start] == offsets[-count:]

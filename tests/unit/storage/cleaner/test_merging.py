@@ -1,4 +1,4 @@
-"""Merging small batches: what readers get stays the same, and what must stay apart does."""
+"""Merging small batches: readers get the same records, and batches that must stay separate are not merged."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -33,10 +33,10 @@ def test_readers_get_the_same_records(store: Store) -> None:
     fill(topic, 400)
     times = [datetime.fromtimestamp((clock.now_ms() - age) / 1000, UTC) for age in range(-1, 52)]
     before = seen(topic), list(topic.read(key=b"2")), list(map(topic.offsets_for_time, times))
-    size = sum(one.batch_length for one in stored(store))
+    size = sum(header.batch_length for header in stored(store))
     assert store.compact().merged == 400
     assert (seen(topic), list(topic.read(key=b"2")), list(map(topic.offsets_for_time, times))) == before
-    assert sum(one.batch_length for one in stored(store)) < size / 6
+    assert sum(header.batch_length for header in stored(store)) < size / 6
     store.flush()
     assert len(independent_reader.read(store.path)["t", 0]) == 400
     topic.delete_records({0: 17})
@@ -52,7 +52,7 @@ def test_leader_epochs_stay_apart(path: Path, monkeypatch: pytest.MonkeyPatch) -
         fill(store.topic("t"), 3)
         before = seen(store.topic("t"))
         store.compact()
-        assert [one.count for one in stored(store)] == [3, 3]
+        assert [header.count for header in stored(store)] == [3, 3]
         assert seen(store.topic("t")) == before
 
 
@@ -67,8 +67,8 @@ def test_what_must_stay_is_not_merged(store: Store) -> None:
         native.encode([b"v" * merging.SMALL_BYTES], base_timestamp=now),
         envelope.seal(kafka_v2.pack([b"v"], [None], [0], [()], None), 1, now, now, magic=envelope.MAGIC_V2),
     ]
-    for one in apart:
-        for sent in (plain, plain, one):
+    for options in apart:
+        for sent in (plain, plain, options):
             engine.commit(Operation([Append(state.log_ids[0], sent, state)]))
     before, headers = seen(topic), stored(store)
     assert store.compact().merged == 2 * len(apart)
@@ -84,7 +84,7 @@ def test_a_copy_respects_the_size_limit_uncompressed(store: Store, key_index: bo
     log_id = engine.topic("t").log_ids[0]
     converted = [to_v2(published.read(engine, log_id, row)) for row in published.forward(engine, log_id)]
     assert 1000 < max(map(len, converted)) <= 2000
-    assert sum(len(batch.decode(one)[1].values) for one in converted) == 100
+    assert sum(len(batch.decode(data)[1].values) for data in converted) == 100
 
 
 def test_statistics_follow_merging_and_deletion(store: Store) -> None:
@@ -92,10 +92,10 @@ def test_statistics_follow_merging_and_deletion(store: Store) -> None:
     fill(topic, 50)
     for change in (bool, store.compact, lambda: topic.delete_key(b"1")):
         change()
-        (found,) = store.admin.partition_stats("t")
-        assert found.records == len(list(topic.read()))
-        assert found.size_bytes == sum(
-            padded_size(one.batch_length + envelope.LENGTH_FIELD_END) for one in stored(store)
+        (stats,) = store.admin.partition_stats("t")
+        assert stats.records == len(list(topic.read()))
+        assert stats.size_bytes == sum(
+            padded_size(header.batch_length + envelope.LENGTH_FIELD_END) for header in stored(store)
         )
 
 
@@ -113,7 +113,7 @@ def test_the_background_leaves_the_newest_and_merges_each_record_once(store: Sto
     topic = store.topic("t", key_index=True)
     fill(topic, merging.DUE_BATCHES)
     manual_clock.advance(INTERVAL)
-    counts = [one.count for one in stored(store)]
+    counts = [header.count for header in stored(store)]
     assert counts[0] == 15
     assert counts[-merging.NEWEST_OFFSETS :] == [1] * merging.NEWEST_OFFSETS
     assert store.compact().merged == counts.count(1)
@@ -224,7 +224,7 @@ def test_the_copies_of_an_indexed_topic_are_small(store: Store, size: int, count
     for _ in range(2 * count):
         topic.append(bytes(size), key=b"k")
     store.compact()
-    assert [(one.count, one.codec) for one in stored(store)] == [(count, compression.ZSTD)] * 2
+    assert [(header.count, header.codec) for header in stored(store)] == [(count, compression.ZSTD)] * 2
 
 
 def test_only_what_compresses_well_gets_the_fast_level() -> None:

@@ -103,12 +103,12 @@ def test_segments_without_removed_records_stay_where_they_are(open_store: OpenSt
     store = open_store(path, segment_bytes=segment.FIRST_SIZE)
     for _ in range(10):
         store.topic("t").append(random.randbytes(100_000))
-    before = [one.position for one in frames_of(path, LOG)]
+    before = [stored.position for stored in frames_of(path, LOG)]
     store.topic("gone").append(text("GONE-topic", 100_000))
     store.delete_topic("gone")
     store.compact(purge=True)
     assert search_store(path, GONE) == {}
-    assert [one.position for one in frames_of(path, LOG)] == before
+    assert [stored.position for stored in frames_of(path, LOG)] == before
 
 
 def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,8 +184,8 @@ def test_a_damaged_scheduled_record_is_not_delivered(path: Path, manual_clock: M
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
         topic.append(b"pending", delay=1)
-        (found,) = frames_of(path, DELAYED_LOG)
-        flip(path, position := found.position + 40 + found.batch.index(b"pending"))
+        (delayed_frame,) = frames_of(path, DELAYED_LOG)
+        flip(path, position := delayed_frame.position + 40 + delayed_frame.batch.index(b"pending"))
         with pytest.raises(CorruptRecordError, match="scheduled record"):
             list(topic.scheduled())
         manual_clock.advance(2)
@@ -205,14 +205,14 @@ def test_no_process_writes_a_delivered_value_again(
     for _ in range(5):
         for _ in range(60):
             is_kept = draw.random() < 0.5
-            some = [text("kept" if is_kept else "GONE-delivered", int(2 ** draw.uniform(4, 14))) for _ in range(20)]
-            topic.append_many(some, delay=100 * HOUR if is_kept else draw.uniform(1, 5))
-            pending += some if is_kept else []
+            payloads = [text("kept" if is_kept else "GONE-delivered", int(2 ** draw.uniform(4, 14))) for _ in range(20)]
+            topic.append_many(payloads, delay=100 * HOUR if is_kept else draw.uniform(1, 5))
+            pending += payloads if is_kept else []
         manual_clock.advance(10)
         topic.delete_records(topic.end_offsets())
         assert store.compact(purge=True).problems == ()
         assert search_store(path, GONE) == {}
-        assert [one.value for one in topic.scheduled()] == pending
+        assert [record.value for record in topic.scheduled()] == pending
 
 
 @pytest.mark.slow
@@ -311,8 +311,8 @@ def test_a_purge_names_damaged_originals_and_leaves_other_stores(open_store: Ope
     store = open_store(tmp_path / "s[1].db")
     names = "-damaged", ".damaged-2", ".damaged-2-index", "-received", "-unfinished", ".replaced"
     *kept, vacuumed = paths = [tmp_path / f"s[1].db{name}" for name in names]
-    for one in paths:
-        one.write_bytes(b"GONE-copy")
+    for leftover in paths:
+        leftover.write_bytes(b"GONE-copy")
     assert store.compact(purge=True).problems == tuple(map(purge.DAMAGED_ORIGINAL.format, kept[:2]))
     assert (all(map(Path.exists, kept)), vacuumed.exists()) == (True, False)
 
@@ -338,8 +338,8 @@ def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClo
 @pytest.mark.parametrize("action", ["check", "repair of the index", "repair of the journal", "restore"])
 def test_expired_superseded_and_finished_records_survive(path: Path, manual_clock: ManualClock, action: str) -> None:
     def left() -> list[int]:
-        found = independent_reader.read(path)
-        return [len(found.get((name, 0), ())) for name in ("old", "table", "jobs")]
+        logs = independent_reader.read(path)
+        return [len(logs.get((name, 0), ())) for name in ("old", "table", "jobs")]
 
     def run_background_tasks(*_: int) -> None:
         manual_clock.advance(HOUR)

@@ -44,7 +44,10 @@ REMOVALS: dict[str, Callable[[Store, Topic[Any, Any]], object]] = {
 def fill(store: Store, *, shares_batch: bool = False) -> Topic[Any, Any]:
     """Append two records from the future, and then old ones. The greatest of those is 90, at offset 5."""
     topic = store.topic("t", key_index=True, merge_batches=False)
-    keys, stamps = [b"wrong", b"wrong", *(b"%d" % one for one in range(5))], [FUTURE, FUTURE + 1, 10, 30, 20, 90, 40]
+    keys, stamps = (
+        [b"wrong", b"wrong", *(b"%d" % number for number in range(5))],
+        [FUTURE, FUTURE + 1, 10, 30, 20, 90, 40],
+    )
     count = 3 if shares_batch else 1
     topic.append_many([b"v"] * count, keys=keys[:count], timestamps_ms=stamps[:count])
     for key, stamp in zip(keys[count:], stamps[count:], strict=True):
@@ -79,7 +82,7 @@ def test_lookups_and_retention_ignore_a_removed_timestamp(
         assert topic.offsets_for_time(timedelta(hours=1)) == {0: new.offset}
         topic.alter(retention_ms=HOUR_MS)
         cleaner_of(engine_of(store)).clean()
-        assert [one.value for one in topic.read()] == [b"new"]
+        assert [record.value for record in topic.read()] == [b"new"]
 
 
 def test_a_follower_lowers_its_own_rows(copies: list[Store]) -> None:
@@ -100,7 +103,7 @@ def test_a_removed_timestamp_does_not_delay_compaction(open_store: OpenStore) ->
     topic.append(b"again", key=b"0", timestamp_ms=50)
     topic.alter(cleanup_policy="compact", min_compaction_lag_ms=HOUR_MS)
     store.compact()
-    assert [one.value for one in topic.read(key=b"0")] == [b"again"]
+    assert [record.value for record in topic.read(key=b"0")] == [b"again"]
 
 
 def test_the_offset_of_a_deleted_record_does_not_expire_early(open_store: OpenStore, manual_clock: ManualClock) -> None:

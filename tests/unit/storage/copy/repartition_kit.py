@@ -21,7 +21,8 @@ class Site:
     """A store that is closed for each repartition of its topic `t`."""
 
     def __init__(self, open_store: OpenStore, path: Path) -> None:
-        self._open_store, self.path = open_store, path
+        self._open_store = open_store
+        self.path = path
         self.store: Store = open_store(path, segment_bytes=512 * 1024)
 
     def repartition(self, partitions: int, **options: Any) -> Raw:
@@ -41,11 +42,11 @@ def site(open_store: OpenStore, path: Path) -> Site:
 
 def by_key(topic: Raw) -> dict[bytes | None, list[bytes | None]]:
     """The values of each key in order. Each must be in its key's partition."""
-    found = defaultdict(list)
+    values_by_key = defaultdict(list)
     for record in topic.read():
         assert record.key is None or record.partition == topic._encoder.partition_of(record.key)
-        found[record.key].append(record.value)
-    return dict(found)
+        values_by_key[record.key].append(record.value)
+    return dict(values_by_key)
 
 
 def fill(topic: Raw, count: int, first: int = 0) -> None:

@@ -139,7 +139,7 @@ def test_damaged_unflushed_data_fails_the_backup(path: Path, tmp_path: Path, whi
     """After a failed flush the page cache may give other bytes: a backup must not seal them."""
     store = filled(path, rolls=3, durability="none")
     durable = engine_of(store).index.positions().durable
-    victims = [found for found in kit.frames_of(path) if found.position >= durable and found.length]
+    victims = [stored for stored in kit.frames_of(path) if stored.position >= durable and stored.length]
     kit.flip(path, victims[which].position + 50)
     with pytest.raises(StoreFailedError, match="does not verify"):
         store.backup(tmp_path / "copy.klite")
@@ -340,7 +340,7 @@ def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, sourc
         (short_then(errno.ENOSPC, lasting=False), "copy"),
         (no_descriptor(lasting=False), "copy"),
     ],
-    ids=lambda given: getattr(given, "name", given),
+    ids=lambda parameter: getattr(parameter, "name", parameter),
 )
 def test_error_at_any_step_is_a_kafkalite_error_and_leaves_no_target(tmp_path: Path, kind: Kind, name: str) -> None:
     target = tmp_path / name

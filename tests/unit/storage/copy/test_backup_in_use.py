@@ -21,8 +21,8 @@ def test_backup_from_every_layout(layout: Path | str, tmp_path: Path) -> None:
         made = [store.backup(tmp_path / name) for name in ("copy.klite", "copy")]
         assert made[0].bytes == made[1].bytes > 0
         assert store.check().ok
-    for one in made:
-        with kafkalite.connect(one.path, create=False) as copy:
+    for backup_info in made:
+        with kafkalite.connect(backup_info.path, create=False) as copy:
             assert list(copy.topic("t").read()) == expected
             assert copy.check().ok
 
@@ -59,7 +59,7 @@ def test_a_topic_that_grows_meanwhile_is_copied_as_it_was(tmp_path: Path) -> Non
         assert topic.partition_count > 3
         assert store.check().ok
     with kafkalite.connect(tmp_path / "copy", create=False) as copy:
-        assert [(one.partition, one.value) for one in copy.topic("t").read()] == [(2, b"before")]
+        assert [(record.partition, record.value) for record in copy.topic("t").read()] == [(2, b"before")]
         assert copy.topic("t").partition_count == 3
         assert copy.check().ok
 

@@ -72,8 +72,8 @@ def test_index_with_another_tail_is_detected_despite_its_inode(tmp_path: Path) -
     """An inode number is given out again: the seal's position and chain decide."""
     path, target = tmp_path / "s.klite", tmp_path / "copy.klite"
     expected = went_on(path, target)
-    found = resolve(target).index
-    with found.open("r+b") as stream:  # other bytes under the inode that the superblock names
+    index_path = resolve(target).index
+    with index_path.open("r+b") as stream:  # other bytes under the inode that the superblock names
         stream.write(resolve(path).index.read_bytes())
         stream.truncate()
     restored(target, expected)

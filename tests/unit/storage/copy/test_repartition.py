@@ -38,7 +38,8 @@ def test_random_histories_keep_each_keys_records_in_order(
     """Keys are in several partitions, because partitions are added and producers choose some."""
     monkeypatch.setattr(repartitioning, "COMMIT_BYTES", 2000)
     draw, topic = random.Random(seed), site.store.topic("t", partitions=2, compression_type="zstd")
-    model, serial = defaultdict(list), 0
+    model = defaultdict(list)
+    serial = 0
     for partitions in (7, 7, 3, 1, 4):
         for _ in range(40):
             if draw.random() < 0.1:
@@ -50,8 +51,11 @@ def test_random_histories_keep_each_keys_records_in_order(
             model[key].append((value, stamp, headers))
         settings, topic_id = dict(topic.settings), topic.topic_id
         topic = site.repartition(partitions)
-        found = {key: [(one.value, one.timestamp_ms, one.headers) for one in topic.read(key=key)] for key in model}
-        assert found == model
+        actual = {
+            key: [(record.value, record.timestamp_ms, record.headers) for record in topic.read(key=key)]
+            for key in model
+        }
+        assert actual == model
         assert sum(map(len, by_key(topic).values())) == serial
         assert (dict(topic.settings), site.store.topics()) == (settings, ["t"])
         assert topic.topic_id != topic_id
@@ -71,7 +75,7 @@ def test_records_without_a_key_keep_their_partition_modulo_the_count(site: Site)
     for number in range(8):
         topic.append(b"%d" % number, partition=number % 4)
     topic = site.repartition(3)
-    assert [[int(one.value or b"") for one in topic.read(number)] for number in range(3)] == [
+    assert [[int(record.value or b"") for record in topic.read(number)] for number in range(3)] == [
         [0, 3, 4, 7],
         [1, 5],
         [2, 6],
@@ -87,11 +91,11 @@ def test_append_times_and_missing_timestamps_are_kept(site: Site, manual_clock: 
     for number in (2, 3):
         topic.append(b"%d" % number)
         manual_clock.advance(1)
-    before = [(one.value, one.timestamp_ms) for one in topic.read()]
+    before = [(record.value, record.timestamp_ms) for record in topic.read()]
     topic = site.repartition(2)
     topic.alter(retention_ms=86_400_000)
     site.store.compact()
-    assert [(one.value, one.timestamp_ms) for one in topic.read()] == before[1:]
+    assert [(record.value, record.timestamp_ms) for record in topic.read()] == before[1:]
 
 
 @pytest.mark.usefixtures("regular_first_segment")
@@ -127,7 +131,7 @@ def test_a_compacted_topic_keeps_the_last_value_of_a_key_in_two_partitions(site:
     site.store.compact()
     topic = site.repartition(2)
     site.store.compact()
-    assert {one.key: one.value for one in topic.read()} == dict.fromkeys(keys, b"new") | {b"other": b"other"}
+    assert {record.key: record.value for record in topic.read()} == dict.fromkeys(keys, b"new") | {b"other": b"other"}
 
 
 def test_the_key_index_is_kept(site: Site) -> None:
@@ -144,10 +148,10 @@ def test_the_key_index_is_kept(site: Site) -> None:
 
 def test_aborted_and_deleted_records_are_dropped(site: Site) -> None:
     topic = site.store.topic("t")
-    one, two = (Wire(engine_of(site.store), native.encode, producer) for producer in (5, 6))
-    two.send(b"deleted", b"committed")
-    one.send(b"aborted")
-    one.end(control.ABORT)
+    first, second = (Wire(engine_of(site.store), native.encode, producer) for producer in (5, 6))
+    second.send(b"deleted", b"committed")
+    first.send(b"aborted")
+    first.end(control.ABORT)
     topic.delete_records({0: 1})
     with pytest.raises(errors.TransactionStateError, match="open transaction of producer 6"):
         site.repartition(2)
@@ -188,7 +192,7 @@ def test_backup_and_repair_keep_the_new_offsets(site: Site, open_store: OpenStor
     starts, ends = topic.beginning_offsets(), topic.end_offsets()
     backup = site.store.backup(tmp_path / "backup.klite").path
     backup.write_bytes(backup.read_bytes().replace(b"damaged", b"DAMAGED"))
-    assert [(one.partition, one.first, one.last) for one in kafkalite.repair(backup).lost] == [(0, lost, lost)]
+    assert [(loss.partition, loss.first, loss.last) for loss in kafkalite.repair(backup).lost] == [(0, lost, lost)]
     other = open_store(backup).topic("t")
     assert (other.beginning_offsets(), other.end_offsets()) == (starts, ends)
     assert by_key(other) == expected(70) | {None: [b"intact"]}
@@ -198,7 +202,7 @@ def test_backup_and_repair_keep_the_new_offsets(site: Site, open_store: OpenStor
 def test_scheduled_records_are_delivered_to_the_new_partitions(site: Site, manual_clock: ManualClock) -> None:
     topic = site.store.topic("t", partitions=3)
     topic.append_many(
-        [b"%d" % one for one in range(2500)], keys=[b"k%d" % (one % 10) for one in range(2500)], delay=500
+        [b"%d" % number for number in range(2500)], keys=[b"k%d" % (number % 10) for number in range(2500)], delay=500
     )
     topic.append(b"chosen", partition=2, delay=500)
     with pytest.raises(errors.InvalidPartitionsError, match="scheduled for partition 2"):
@@ -207,7 +211,7 @@ def test_scheduled_records_are_delivered_to_the_new_partitions(site: Site, manua
     assert not list(topic.read())
     manual_clock.advance(501)
     assert by_key(topic) == expected(2500) | {None: [b"chosen"]}
-    assert next(one.partition for one in topic.read() if one.key is None) == 2
+    assert next(record.partition for record in topic.read() if record.key is None) == 2
     assert not list(published.table(engine_of(site.store), index.STATE + b"\x04"))
 
 

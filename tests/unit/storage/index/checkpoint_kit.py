@@ -21,18 +21,18 @@ TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
 @pytest.fixture
 def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
     """For each completed recovery, whether it resumed from a checkpoint. This also simulates a reboot."""
-    found: Recoveries = []
+    outcomes: Recoveries = []
     go_on = opening._resume_from_checkpoint
 
     def watch(*given: object) -> Superblock | None:
         recovered = go_on(*given)  # type: ignore[arg-type]
-        found.append(recovered is not None)
+        outcomes.append(recovered is not None)
         return recovered
 
     monkeypatch.setattr(opening, "_resume_from_checkpoint", watch)
     monkeypatch.setattr(segment, "FIRST_SIZE", 8192)
     monkeypatch.setattr(Cleaner, "_run_once", lambda _: False)  # nothing is cleaned in the background, unseen
-    return found
+    return outcomes
 
 
 def take(store: kafkalite.Store) -> None:
@@ -58,5 +58,5 @@ def rows(store: kafkalite.Store) -> dict[bytes, bytes]:
     """The rows of the index that are derived and have an effect, but for the segments: a recovery begins one."""
     with engine_of(store).reading, engine_of(store).snapshot() as transaction:
         removed = recovery.StaleRows(transaction)
-        found = {key: removed.effect(key, value) for key, value in transaction.cursor() if key[:1] in TABLES}
-    return {key: value for key, value in found.items() if value is not None}
+        table_rows = {key: removed.effect(key, value) for key, value in transaction.cursor() if key[:1] in TABLES}
+    return {key: value for key, value in table_rows.items() if value is not None}

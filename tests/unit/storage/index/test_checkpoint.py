@@ -208,7 +208,8 @@ def test_killed_checkpoint_leaves_the_old_or_the_new_one(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
 ) -> None:
     expected: list[bytes] = []
-    step, is_done = 0, False
+    step = 0
+    is_done = False
     while not is_done:
         store = kafkalite.connect(path)
         topic = store.topic("t")
@@ -263,13 +264,13 @@ def test_checkpoint_is_taken_after_growth_unless_durability_is_none(
         return file.stat().st_ino if file.exists() else 0
 
     with kafkalite.connect(path, durability=durability) as store:
-        found = [grow(store) for _ in range(12)]
+        checkpoints = [grow(store) for _ in range(12)]
         assert store.check().ok
-    assert found[0] == 0
+    assert checkpoints[0] == 0
     if durability == "none":
-        assert not any(found)
+        assert not any(checkpoints)
     else:
-        assert 1 <= len(set(found) - {0}) <= 3, found
+        assert 1 <= len(set(checkpoints) - {0}) <= 3, checkpoints
 
 
 def test_closing_does_not_wait_for_the_log(

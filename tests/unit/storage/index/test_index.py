@@ -24,9 +24,9 @@ LOG = 16
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Index]:
-    found = Index(tmp_path_factory.mktemp("index") / "index", create=True)
-    yield found
-    found.close()
+    created = Index(tmp_path_factory.mktemp("index") / "index", create=True)
+    yield created
+    created.close()
 
 
 def fill(transaction: lmdb.Transaction, log_id: int, rows: Sequence[BatchRow]) -> None:
@@ -207,5 +207,5 @@ def test_a_process_has_room_for_more_than_128_open_indexes(tmp_path: Path) -> No
             Index(tmp_path / str(number), create=True).abandon()
             opened.append(Index(tmp_path / str(number)))
     finally:
-        for one in opened:
-            one.abandon()
+        for handle in opened:
+            handle.abandon()

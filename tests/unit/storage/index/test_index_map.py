@@ -232,9 +232,9 @@ def test_a_restored_checkpoint_grows(path: Path) -> None:
         topic.append(b"", key=KEYS[0])
         checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
         topic.append_many(KEYS[1:], keys=KEYS[1:])
-        found = superblock_of(engine)
+        block = superblock_of(engine)
     place = resolve(path)
-    assert opening._resume_from_checkpoint(place, found) is not None
+    assert opening._resume_from_checkpoint(place, block) is not None
     with contextlib.closing(Index(place.new_index)) as built, built.reading, built.snapshot() as transaction:
         assert len(list(index.rows(transaction, index.KEYS))) == len(KEYS)
 

@@ -1,4 +1,4 @@
-"""The key index: its rows, and that `check` sees what is wrong with them."""
+"""The rows of the key index, and their validation by `check`."""
 
 import pytest
 

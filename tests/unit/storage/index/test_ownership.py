@@ -1,4 +1,4 @@
-"""LMDB's transactions end with the function that began them, whatever still refers to them."""
+"""An LMDB transaction ends with the function that began it, even if references to it remain."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-"""The spans that tell an overtaken reader how far to read."""
+"""The offset spans that tell a reader how far to read after compaction has replaced records that it had not read."""
 
 import random
 from collections.abc import Callable

@@ -31,22 +31,22 @@ def test_version_1_layout() -> None:
 
 def test_round_trip() -> None:
     data = encoded()
-    found = frame.decode(data, 0, AT)
-    assert found is not None
-    assert found[:7] == (AT, frame.BATCH, frame.COMMIT, 16, BATCH.size, DURABLE, 77)
-    assert found.batch == BATCH.prefix(42, 2) + BATCH.fields + BATCH.payload
-    assert found.end == AT + len(data)
-    assert found.is_commit
-    assert frame.decode(b"\0" * 8 + data, 8, AT) == found
-    assert bytes(frame.batch_of(data[: frame.HEADER_SIZE + found.length], AT, 16) or b"") == found.batch
+    decoded = frame.decode(data, 0, AT)
+    assert decoded is not None
+    assert decoded[:7] == (AT, frame.BATCH, frame.COMMIT, 16, BATCH.size, DURABLE, 77)
+    assert decoded.batch == BATCH.prefix(42, 2) + BATCH.fields + BATCH.payload
+    assert decoded.end == AT + len(data)
+    assert decoded.is_commit
+    assert frame.decode(b"\0" * 8 + data, 8, AT) == decoded
+    assert bytes(frame.batch_of(data[: frame.HEADER_SIZE + decoded.length], AT, 16) or b"") == decoded.batch
 
 
 def test_end_frame_is_an_empty_commit() -> None:
     data, chain = frame.encode_end(DURABLE, 77, AT)
-    found = frame.decode(data, 0, AT)
-    assert found == (AT, frame.END, frame.COMMIT, 0, 0, DURABLE, 77, chain, b"")
-    assert found is not None
-    assert found.end == AT + frame.HEADER_SIZE == AT + len(data)
+    decoded = frame.decode(data, 0, AT)
+    assert decoded == (AT, frame.END, frame.COMMIT, 0, 0, DURABLE, 77, chain, b"")
+    assert decoded is not None
+    assert decoded.end == AT + frame.HEADER_SIZE == AT + len(data)
     assert frame.batch_of(data, AT, 0) is None
 
 
@@ -97,9 +97,9 @@ def test_an_unknown_kind_is_refused_only_if_it_must_be_understood(flags: int) ->
         with pytest.raises(StoreVersionError, match="kind 9"):
             frame.decode(data, 0, AT)
     else:
-        found = frame.decode(data, 0, AT)
-        assert found is not None
-        assert found.kind == 9
+        decoded = frame.decode(data, 0, AT)
+        assert decoded is not None
+        assert decoded.kind == 9
 
 
 @pytest.mark.parametrize("length", [1, 60, 2**31, 2**32 - 1])

@@ -1,4 +1,4 @@
-"""The journal: what is written at a position is read there, searched and written again; a shrunk file is an error."""
+"""The journal: reading, searching and rewriting frames by position, and the error for a truncated file."""
 
 import os
 from collections.abc import Iterator
@@ -54,32 +54,32 @@ class Written:
 
 @pytest.fixture
 def written(path: Path) -> Iterator[Written]:
-    found = Written(path)
-    yield found
-    found.journal.close()
+    fixture = Written(path)
+    yield fixture
+    fixture.journal.close()
 
 
 def test_frames_are_read_where_they_were_written(written: Written) -> None:
     start, chain = written.at, written.chain
     positions = [written.put(bytes([number]) * number) for number in range(50)]
-    found = list(written.journal.frames(start, chain))
-    assert [one.position for one in found] == positions
-    assert (found[-1].end, found[-1].chain) == (written.at, written.chain)
-    for one in found:
-        assert written.journal.frame(one.position, one.length) == one
-        assert written.journal.frame(one.position, one.length + 8) is None
-    assert list(written.journal.search(start)) == found
+    frames = list(written.journal.frames(start, chain))
+    assert [stored.position for stored in frames] == positions
+    assert (frames[-1].end, frames[-1].chain) == (written.at, written.chain)
+    for expected in frames:
+        assert written.journal.frame(expected.position, expected.length) == expected
+        assert written.journal.frame(expected.position, expected.length + 8) is None
+    assert list(written.journal.search(start)) == frames
 
 
 def test_iteration_stops_at_a_broken_chain(written: Written) -> None:
     start, chain = written.at, written.chain
     first, second, third = (written.put(b"x") for _ in range(3))
-    assert [one.position for one in written.journal.frames(start, chain)] == [first, second, third]
+    assert [stored.position for stored in written.journal.frames(start, chain)] == [first, second, third]
     assert list(written.journal.frames(start, chain ^ 1)) == []
-    assert [one.position for one in written.journal.frames(start, chain, third)] == [first, second]
+    assert [stored.position for stored in written.journal.frames(start, chain, third)] == [first, second]
     written.journal.write(second + 50, [b"\xff"], 1)
-    assert [one.position for one in written.journal.frames(start, chain)] == [first]
-    assert [one.position for one in written.journal.search(start)] == [first, third]
+    assert [stored.position for stored in written.journal.frames(start, chain)] == [first]
+    assert [stored.position for stored in written.journal.search(start)] == [first, third]
 
 
 def test_end_frame_ends_a_segment_despite_later_bytes(written: Written) -> None:
@@ -88,16 +88,17 @@ def test_end_frame_ends_a_segment_despite_later_bytes(written: Written) -> None:
     stale, after = written.at + frame.HEADER_SIZE, written.chain
     written.at = stale
     written.put(b"stale")
-    written.at, written.chain = stale - frame.HEADER_SIZE, after
+    written.at = stale - frame.HEADER_SIZE
+    written.chain = after
     written.roll()
-    assert [one.kind for one in written.journal.frames(start, chain)] == [frame.BATCH, frame.END]
+    assert [stored.kind for stored in written.journal.frames(start, chain)] == [frame.BATCH, frame.END]
 
 
 def test_search_skips_frames_embedded_in_a_value(written: Written) -> None:
     start = written.at
     inner = b"".join(frame.encode_end(2**62, written.chain, written.at + shift)[0] for shift in range(0, 800, 8))
     outer = written.put(bytes(3), inner)
-    assert [one.position for one in written.journal.search(start)] == [outer]
+    assert [stored.position for stored in written.journal.search(start)] == [outer]
     written.journal.write(outer, [b"X"], 1)
     assert list(written.journal.search(start)) == []
 
@@ -144,14 +145,14 @@ def test_short_writes_are_continued(written: Written, monkeypatch: pytest.Monkey
 
     def short(fd: int, buffers: list[bytes], position: int) -> int:
         taken.append(position)
-        return real(fd, [b"".join(bytes(one) for one in buffers)[:7]], position)
+        return real(fd, [b"".join(bytes(buffer) for buffer in buffers)[:7]], position)
 
     monkeypatch.setattr(disk, "_pwritev", short)
     start, chain = written.at, written.chain
     position = written.put(b"value", b"", b"another")
     monkeypatch.undo()
     assert len(taken) > 10
-    assert [one.position for one in written.journal.frames(start, chain)] == [position]
+    assert [stored.position for stored in written.journal.frames(start, chain)] == [position]
 
 
 def test_more_buffers_than_iov_max(written: Written) -> None:
@@ -210,11 +211,11 @@ def test_all_stores_of_a_process_share_the_limit_of_maps(written: Written, monke
         positions.append(written.put(b"value"))
         written.roll()
     others = [Journal(resolve(written.path).segments(STORE_ID), STORE_ID) for _ in range(3)]
-    for one in (written.journal, *others):
-        assert all(one.frame(position, batch(b"value").size) is not None for position in positions)
-    assert sum(len(one._maps) for one in (written.journal, *others)) <= 6
-    for one in others:
-        one.close()
+    for handle in (written.journal, *others):
+        assert all(handle.frame(position, batch(b"value").size) is not None for position in positions)
+    assert sum(len(opened._maps) for opened in (written.journal, *others)) <= 6
+    for handle in others:
+        handle.close()
 
 
 def test_a_file_that_another_thread_drops_stays_open_while_it_is_written(

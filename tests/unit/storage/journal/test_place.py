@@ -1,4 +1,4 @@
-"""Where a store's files are, from what a user typed."""
+"""Resolving the path that a user passes to the locations of the store's files."""
 
 import os
 from pathlib import Path
@@ -49,7 +49,7 @@ def test_the_names_of_a_single_file_store(tmp_path: Path) -> None:
 def test_the_names_of_a_directory_store(tmp_path: Path) -> None:
     place = resolve(tmp_path / "data")
     assert (place.file, place.directory) == (tmp_path / "data" / "superblock", tmp_path / "data")
-    assert {one.parent for one in (place.index, place.index_lock, place.new_index, place.run)} == {tmp_path / "data"}
+    assert {file.parent for file in (place.index, place.index_lock, place.new_index, place.run)} == {tmp_path / "data"}
 
 
 @pytest.mark.needs("symlinks")

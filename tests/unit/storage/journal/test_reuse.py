@@ -54,9 +54,9 @@ def test_a_store_its_backup_and_its_rebuild_stay_short_beside_a_permanent_topic(
     assert length_of(path) < 6 * FIRST_SIZE
     assert length_of(backup) < 4 * FIRST_SIZE
     expected = values(store), values(store, "clicks")
-    for one in (backup, rebuilt):
-        assert [record[3] for record in independent_reader.read(one)["t", 0]] == expected[0]
-        again = open_store(one)
+    for location in (backup, rebuilt):
+        assert [record[3] for record in independent_reader.read(location)["t", 0]] == expected[0]
+        again = open_store(location)
         assert (values(again), values(again, "clicks")) == expected
 
 
@@ -69,11 +69,11 @@ def test_no_imitation_and_no_old_record_appears_whichever_header_is_damaged(open
     with path.open("rb") as file:
         ranges = list(segment.walk(file.fileno(), None))
     assert sum(data.startswith(segment.MAGIC, at) for at in range(0, len(data), UNIT)) > len(ranges), "none is aligned"
-    assert segment.FREE in {one.number for one in ranges}
-    for one in ranges:
-        damaged = tmp_path / f"{one.start}.klite"
-        damaged.write_bytes(data[: one.start + 30] + b"\xff" + data[one.start + 31 :])
-        if one.header:
+    assert segment.FREE in {extent.number for extent in ranges}
+    for damaged_extent in ranges:
+        damaged = tmp_path / f"{damaged_extent.start}.klite"
+        damaged.write_bytes(data[: damaged_extent.start + 30] + b"\xff" + data[damaged_extent.start + 31 :])
+        if damaged_extent.header:
             with pytest.raises(CorruptRecordError):
                 kafkalite.connect(damaged)
             kafkalite.repair(damaged)
@@ -86,7 +86,7 @@ def test_no_imitation_and_no_old_record_appears_whichever_header_is_damaged(open
 def test_a_damaged_link_is_reported_and_repaired(open_store: Open, path: Path, tmp_path: Path) -> None:
     store = churned(open_store, path)
     expected, damaged = values(store), copied(path, tmp_path, "damaged")
-    (linked,) = (one for one in extents_of(damaged) if one.header and one.header.link)
+    (linked,) = (candidate for candidate in extents_of(damaged) if candidate.header and candidate.header.link)
     flip(damaged, segment.position_of(linked.number, segment.LINK_AT + 3))
     with pytest.raises(CorruptRecordError):
         kafkalite.connect(damaged)

@@ -101,10 +101,10 @@ def test_segments_are_prepared_begun_and_found(segments: Segments, zeros: bool) 
     for number, size in ((1, FIRST_SIZE), (2, 2 * FIRST_SIZE), (3, FIRST_SIZE)):
         segments.prepare(number, size, zeros=zeros)
         begin(segments, number, size)
-    found = segments.extents()
-    assert [extent.number for extent in found] == [1, 2, 3]
-    assert [extent.size for extent in found] == [FIRST_SIZE, 2 * FIRST_SIZE, FIRST_SIZE]
-    assert all(extent.header for extent in found)
+    extents = segments.extents()
+    assert [extent.number for extent in extents] == [1, 2, 3]
+    assert [extent.size for extent in extents] == [FIRST_SIZE, 2 * FIRST_SIZE, FIRST_SIZE]
+    assert all(extent.header for extent in extents)
 
 
 def test_prepared_segment_is_zeroed_and_has_no_header(segments: Segments) -> None:
@@ -244,7 +244,7 @@ def test_freed_ranges_are_zeroed_joined_split_and_reused(
         fd, start, _held = segments.open(number, write=False)
         assert disk.is_zeros(fd, start + HEADER_SIZE, start + size)
         begin(segments, number, size)
-    assert [one.number for one in sorted(segments.extents(), key=lambda one: one.start)] == [1, 6, 7, 5]
+    assert [extent.number for extent in sorted(segments.extents(), key=lambda extent: extent.start)] == [1, 6, 7, 5]
     assert file.stat().st_size == length
 
 

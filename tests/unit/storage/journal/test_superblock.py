@@ -37,9 +37,9 @@ EXAMPLE = Superblock(
 
 @pytest.fixture
 def fd(tmp_path: Path) -> Iterator[int]:
-    found = disk.open_file(tmp_path / "superblock", write=True, create=True)
-    yield found
-    disk.close(found)
+    descriptor = disk.open_file(tmp_path / "superblock", write=True, create=True)
+    yield descriptor
+    disk.close(descriptor)
 
 
 def test_layout() -> None:
@@ -77,17 +77,17 @@ def test_torn_write_leaves_the_previous_generation(fd: int) -> None:
     before, slot = disk.read(fd, SLOT_SIZE, 0), superblock.encode(new)
     for cut in range(0, SLOT_SIZE, 8):
         native.pwritev(fd, [slot[:cut] + before[cut:]], 0)
-        found = superblock.read(fd, "it")
-        assert found in (old, new), cut
+        block = superblock.read(fd, "it")
+        assert block in (old, new), cut
         native.pwritev(fd, [before], 0)
 
 
 def test_slots_alternate_and_the_newer_one_wins(fd: int) -> None:
     for generation in range(1, 6):
         superblock.write(fd, EXAMPLE._replace(generation=generation))
-        found = superblock.read(fd, "it")
-        assert found is not None
-        assert found.generation == generation
+        block = superblock.read(fd, "it")
+        assert block is not None
+        assert block.generation == generation
     assert disk.file_size(fd) == SIZE
 
 

@@ -54,8 +54,8 @@ def assert_sound(path: Path) -> None:
 
 def batch_at(path: Path, log_id: int, offset: int) -> int:
     """The position of the frame whose batch begins at an offset of a log."""
-    (found,) = [one for one in frames_of(path, log_id) if parse(one.batch).base_offset == offset]
-    return found.position
+    (matching,) = [stored for stored in frames_of(path, log_id) if parse(stored.batch).base_offset == offset]
+    return matching.position
 
 
 def read(path: Path, name: str = "t") -> list[bytes | None]:

@@ -46,19 +46,19 @@ class Twin(NamedTuple):
 
 def rows_of(path: Path) -> Rows:
     """What the journal of a store gives, by log, without the index."""
-    found = state_of(path)
+    block = state_of(path)
     journal = journal_of(path)
     end = (
-        recovery.JournalEnd(found.tail, found.tail_chain) if found.state is superblock.SuperblockState.SEALED else None
+        recovery.JournalEnd(block.tail, block.tail_chain) if block.state is superblock.SuperblockState.SEALED else None
     )
     rows: Rows = {}
     try:
-        for one in recovery.JournalScan(journal, recovery.find_path(journal, found.era_segment, end), end).frames():
-            columns = batches.decode(one.batch)[1]
+        for stored in recovery.JournalScan(journal, recovery.find_path(journal, block.era_segment, end), end).frames():
+            columns = batches.decode(stored.batch)[1]
             for offset, *rest in zip(
                 columns.offsets, columns.timestamps_ms, columns.keys, columns.values, columns.headers, strict=True
             ):
-                rows.setdefault(one.log_id, {})[offset] = rest
+                rows.setdefault(stored.log_id, {})[offset] = rest
     finally:
         journal.close()
     return rows
@@ -67,10 +67,10 @@ def rows_of(path: Path) -> Rows:
 def twin_of(path: Path) -> Twin:
     rows = rows_of(path)
     written = []
-    for found in frames_of(path):
-        if found.kind == frame.BATCH and parse(found.batch).base_offset in rows.get(found.log_id, {}):
-            file, at = where(path, found.position)
-            written.append(Written(file, at, at + frame.HEADER_SIZE + found.length, found))
+    for stored in frames_of(path):
+        if stored.kind == frame.BATCH and parse(stored.batch).base_offset in rows.get(stored.log_id, {}):
+            file, at = where(path, stored.position)
+            written.append(Written(file, at, at + frame.HEADER_SIZE + stored.length, stored))
     return Twin(path, rows, written)
 
 
@@ -83,7 +83,7 @@ def twin(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 
 def offsets_of(lost: list[LogRange], log_id: int) -> set[int]:
-    return {offset for one in lost if one.log_id == log_id for offset in range(one.first, one.last + 1)}
+    return {offset for loss in lost if loss.log_id == log_id for offset in range(loss.first, loss.last + 1)}
 
 
 def survivors(twin: Twin, path: Path) -> Rows:
@@ -126,7 +126,8 @@ def assert_repaired(twin: Twin, path: Path, kept: Rows, report: RepairReport) ->
             topic = store.topic(name, create=False)
             for number in range(topic.partition_count):
                 records = {
-                    one.offset: [one.timestamp_ms, one.key, one.value, one.headers] for one in topic.read(number)
+                    record.offset: [record.timestamp_ms, record.key, record.value, record.headers]
+                    for record in topic.read(number)
                 }
                 readable[topic._state.log_id(number)] = records
     assert {log: rows for log, rows in readable.items() if rows} == {log: has[log] for log in has if log >= LOG}
@@ -138,7 +139,7 @@ SECTOR = 512
 def damage_at_random(path: Path, chance: random.Random) -> str:
     """One damage to the journal; says which."""
     files = small_store.journal_files(path)
-    files = [one for one in files if one.stat().st_size]
+    files = [candidate for candidate in files if candidate.stat().st_size]
     if not files:
         return "nothing is left to damage"
     file = chance.choice(files)

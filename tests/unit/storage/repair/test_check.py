@@ -1,4 +1,4 @@
-"""Check: it finds what is wrong with an index or a journal, and says where."""
+"""`check` detects damage to the index or the journal, and reports its location."""
 
 import threading
 from collections.abc import Iterator
@@ -27,13 +27,13 @@ from tests.unit.storage.kit import LOG, abandon, append, batch, copied, flip, fr
 
 @pytest.fixture
 def store(path: Path) -> Iterator[kafkalite.Store]:
-    found = kafkalite.connect(path)
+    opened = kafkalite.connect(path)
     for number in range(3):
-        found.topic("t", partitions=2).append(b"%d" % number, partition=0)
-    engine_of(found).commit(append(b"x", producer_id=7, producer_epoch=0, base_sequence=0))
-    assert found.check().ok
-    yield found
-    abandon(found)
+        opened.topic("t", partitions=2).append(b"%d" % number, partition=0)
+    engine_of(opened).commit(append(b"x", producer_id=7, producer_epoch=0, base_sequence=0))
+    assert opened.check().ok
+    yield opened
+    abandon(opened)
 
 
 def test_report_counts_what_was_checked(store: kafkalite.Store) -> None:
@@ -75,13 +75,13 @@ def test_missing_changed_or_extra_row_is_found(store: kafkalite.Store, table: by
 
 
 def test_every_flipped_frame_is_found(store: kafkalite.Store, path: Path) -> None:
-    for found in frames_of(path):
+    for stored in frames_of(path):
         for at in (0, 20, 39, 41, 100):
-            flip(path, found.position + at)
+            flip(path, stored.position + at)
             report = store.check()
             assert not report.ok
             assert "problems" in str(report)
-            flip(path, found.position + at)
+            flip(path, stored.position + at)
     assert store.check().ok
 
 
@@ -139,11 +139,11 @@ def test_concurrent_appends_are_checked(store: kafkalite.Store, monkeypatch: pyt
     whole_path = recovery.whole_path
 
     def busy(*arguments: object) -> recovery.SegmentPath:
-        found = whole_path(*arguments)  # type: ignore[arg-type]
+        result = whole_path(*arguments)  # type: ignore[arg-type]
         engine_of(store).append([Append(LOG, sized(300_000))])
         engine_of(store).append([Append(LOG, sized(300_000))])  # into the next segment
         store.topic("new").append(b"1")
-        return found
+        return result
 
     monkeypatch.setattr(recovery, "whole_path", busy)
     report = store.check()
@@ -225,8 +225,8 @@ def test_damage_in_an_open_store_is_located_by_topic_and_offset(path: Path) -> N
     with kafkalite.connect(path) as store:
         for number in range(3):
             store.topic("t").append(b"%d" % number)
-    found = frames_of(path, LOG)[1]
-    at, size = found.position, found.end - found.position
+    second_frame = frames_of(path, LOG)[1]
+    at, size = second_frame.position, second_frame.end - second_frame.position
     flip(path, at + 105)
     report = kafkalite.check(path)
     assert (report.ok, report.cannot_open) == (False, "")
@@ -282,7 +282,7 @@ def test_empty_offsets_must_be_recorded_as_lost(path: Path) -> None:
         engine_of(store).append([Append(0, catalog.batch_of([(("lost", LOG), [[0, 5]])]))])
         report = store.check()
         assert report.ok, report
-        assert [str(one) for one in report.lost] == ["topic 't', partition 0: offsets 0 to 4"]
+        assert [str(loss) for loss in report.lost] == ["topic 't', partition 0: offsets 0 to 4"]
         assert store.topic("t").append(b"1").offset == 5
 
 

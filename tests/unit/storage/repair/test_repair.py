@@ -146,7 +146,7 @@ def test_an_unfinished_commit_after_a_lost_batch_does_not_count(path: Path, monk
 
 def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     at = batch_at(shop(path), LOG + 1, 1)
-    size = next(one.end - one.position for one in frames_of(path) if one.position == at)
+    size = next(stored.end - stored.position for stored in frames_of(path) if stored.position == at)
     flip(path, at + BODY)
     report = reported(path)
     assert report.outcome == "journal"
@@ -156,8 +156,13 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     assert "lost: topic 't', partition 1: offsets 1 to 1" in str(report)
     with kafkalite.connect(path, create=False) as store:
         records = list(store.topic("t").read(1))
-        assert [(one.offset, one.value) for one in records] == [(0, b"1"), (2, b"5"), (3, b"both"), (4, b"last")]
-        assert [one.offset for one in store.topic("t").read(1, start=1)] == [2, 3, 4]
+        assert [(record.offset, record.value) for record in records] == [
+            (0, b"1"),
+            (2, b"5"),
+            (3, b"both"),
+            (4, b"last"),
+        ]
+        assert [record.offset for record in store.topic("t").read(1, start=1)] == [2, 3, 4]
         assert store.settings["durability"] == "interval"
         checked = store.check()
         assert checked.lost == [LogRange(LOG + 1, 1, 1, "t", 1)]
@@ -182,7 +187,7 @@ def test_damage_in_a_partition_that_was_added_is_named_and_the_topic_keeps_all_o
     with kafkalite.connect(path, create=False) as store:
         topic = store.topic("t")
         assert topic.partition_count == 4
-        assert [(one.offset, one.value) for one in topic.read(3)] == [(0, b"0"), (2, b"2"), (3, b"3")]
+        assert [(record.offset, record.value) for record in topic.read(3)] == [(0, b"0"), (2, b"2"), (3, b"3")]
         topic.alter(partitions=5)
         assert topic.append(b"new", partition=4).offset == 0
 
@@ -215,7 +220,7 @@ def test_rest_of_a_torn_commit_is_kept_and_reported(path: Path) -> None:
 def test_a_commit_whose_last_frame_is_damaged_is_torn_too(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG + 1, 3) + BODY)
     report = reported(path)
-    assert [one.kept for one in report.torn] == [(LogRange(LOG, 3, 3, "t", 0),)]
+    assert [torn.kept for torn in report.torn] == [(LogRange(LOG, 3, 3, "t", 0),)]
 
 
 def test_offsets_at_the_end_of_a_log_are_known_from_the_damaged_header(path: Path) -> None:
@@ -238,8 +243,8 @@ def test_untraceable_damage_is_reported_as_inexact(path: Path) -> None:
 @pytest.mark.parametrize("both", [True, False])
 def test_logs_of_a_lost_catalog_become_recovered_topics(path: Path, both: bool) -> None:
     facts = frames_of(shop(path), 0)
-    for one in facts if both else facts[-1:]:
-        flip(path, one.position + BODY)
+    for fact in facts if both else facts[-1:]:
+        flip(path, fact.position + BODY)
     report = reported(path)
     assert report.recovered == ["recovered-log-16", "recovered-log-17"]
     assert report.lost == [LogRange(0, 0 if both else 1, 2, None, None)]
@@ -341,7 +346,7 @@ def test_headers_of_a_repaired_store_are_found_by_the_frames_when_all_else_is_go
     flip(path, frames_of(path)[-1].position + BODY)
     kafkalite.repair(path)
     truth = small_store.derive(path)
-    (first, *_) = {one.position >> 32 for one in frames_of(path)}
+    (first, *_) = {stored.position >> 32 for stored in frames_of(path)}
     assert first > 2
     flip(path, segment.position_of(first, 40))
     with path.open("r+b") as stream:
@@ -365,7 +370,7 @@ def test_a_missing_segment(tmp_path: Path) -> None:
 
 def test_a_truncated_segment(path: Path) -> None:
     small_store.make(path)
-    last = max(one.position for one in frames_of(path))
+    last = max(stored.position for stored in frames_of(path))
     file, at = where(path, last)
     os.truncate(file, at + 50)
     report = reported(path)
@@ -393,7 +398,7 @@ def test_frames_truncated_by_an_earlier_recovery_do_not_return(path: Path, monke
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([b"new 1", b"new 2"])
         store.topic("t").append(b"new 3")
-    header = max(one.number for one in repair_module.Salvage(resolve(path)).segments.values() if one.header)
+    header = max(extent.number for extent in repair_module.Salvage(resolve(path)).segments.values() if extent.header)
     flip(path, segment.position_of(header, 70))  # and now nothing says where that was
     report = reported(path)
     assert read(path) == [b"old 0", b"new 1", b"new 2", b"new 3"]
@@ -427,7 +432,7 @@ def test_positions_and_eras_of_the_repaired_store_are_new(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG, 1) + BODY)
     before = frames_of(path)[-1].position
     kafkalite.repair(path)
-    assert min(one.position for one in frames_of(path)) > before
+    assert min(stored.position for stored in frames_of(path)) > before
     assert state_of(path).era > 0
     assert_sound(path)
 
@@ -505,7 +510,7 @@ def test_topics_survive_losing_the_cleaners_rewritten_records(path: Path) -> Non
         _append_state(engine_of(store), CATALOG_LOG)
     flip(path, batch_at(path, CATALOG_LOG, end) + BODY)
     report = reported(path)
-    assert [(one.log_id, one.first) for one in report.lost] == [(CATALOG_LOG, end)]
+    assert [(loss.log_id, loss.first) for loss in report.lost] == [(CATALOG_LOG, end)]
     with kafkalite.connect(path) as store:
         assert store.topics() == ["t"]
         assert values(store) == [b"kept"]

@@ -1,5 +1,6 @@
-"""Salvage: after any damage a store that opens and is sound, with every undamaged batch in its place, and the truth
-about the rest. Each damaged copy of a store is repaired, and compared with its undamaged twin.
+"""After any damage, a repaired store opens and is consistent, keeps every undamaged batch, and reports the losses.
+
+Each damaged copy of a store is repaired, and compared with an undamaged copy.
 """
 
 import random
@@ -50,8 +51,8 @@ def damage_and_repair_many(twin: Twin, tmp_path: Path) -> None:
 
 def _unbroken(frames: Iterator[Frame]) -> Iterator[Frame]:
     end = None
-    for found in frames:
-        if end not in (None, found.position):
+    for stored in frames:
+        if end not in (None, stored.position):
             return
-        yield found
-        end = found.end
+        yield stored
+        end = stored.end

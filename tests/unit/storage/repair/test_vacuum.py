@@ -1,4 +1,4 @@
-"""Vacuum: the file gets shorter, and holds the same records."""
+"""Vacuum shrinks the file, and keeps the same records."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -28,7 +28,7 @@ def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
     assert report == (before, path.stat().st_size, ())
     assert report.bytes_after < before / 2
     verify_store(path)
-    assert {one.name for one in tmp_path.iterdir()} <= {
+    assert {file.name for file in tmp_path.iterdir()} <= {
         f"s.klite{end}" for end in ("", "-index", "-index-lock", "-run")
     }
 
@@ -93,7 +93,12 @@ def test_a_file_does_not_get_longer(tmp_path: Path) -> None:
     with kafkalite.connect(path) as store:
         assert store.check().ok
         assert values(store) == [b"a"]
-    assert {one.name for one in tmp_path.iterdir()} <= {"s.klite", "s.klite-index", "s.klite-index-lock", "s.klite-run"}
+    assert {file.name for file in tmp_path.iterdir()} <= {
+        "s.klite",
+        "s.klite-index",
+        "s.klite-index-lock",
+        "s.klite-run",
+    }
 
 
 def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp_path: Path) -> None:
@@ -106,12 +111,12 @@ def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp
     with pytest.raises(CorruptRecordError, match="repair it first"):
         kafkalite.vacuum(path)
     assert len(path.read_bytes()) == len(data)
-    assert [one.name for one in tmp_path.iterdir() if ".replac" in one.name] == []
+    assert [file.name for file in tmp_path.iterdir() if ".replac" in file.name] == []
 
 
 def test_a_directory_store_reports_the_length_of_its_segments(tmp_path: Path) -> None:
     def length() -> int:
-        return sum(one.stat().st_size for one in tmp_path.glob("s/*.segment"))
+        return sum(file.stat().st_size for file in tmp_path.glob("s/*.segment"))
 
     make(tmp_path / "s")
     before = length()

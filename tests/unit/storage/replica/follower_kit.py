@@ -54,7 +54,11 @@ class Leader:
     def ship(self) -> None:
         journal = self.engine.journal
         for follower in self.followers:
-            common = next(one for one in follower.boundaries()[::-1] if journal.chain_at(one[0], *self.end) == one[1])
+            common = next(
+                boundary
+                for boundary in follower.boundaries()[::-1]
+                if journal.chain_at(boundary[0], *self.end) == boundary[1]
+            )
             follower.cut(common.position)
             while follower.end != self.end:
                 at, data, _ = journal.commits(follower.end.position, self.end.position, PIECE)

@@ -1,4 +1,4 @@
-"""Copies of a store that follow a leader. The connection between them is a plain call."""
+"""Follower replicas of a store. Function calls replace the network connection to the leader."""
 
 import itertools
 from pathlib import Path
@@ -32,7 +32,7 @@ __all__ = ["copies"]  # fixtures
 
 def contents(store: Store) -> dict[str, list[tuple[int, int, object, object]]]:
     return {
-        name: [(one.partition, one.offset, one.key, one.value) for one in store.topic(name).read()]
+        name: [(record.partition, record.offset, record.key, record.value) for record in store.topic(name).read()]
         for name in store.topics()
     }
 
@@ -56,8 +56,13 @@ def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     first.delete_topic("gone")
     assert contents(first) == contents(second)
     assert second.topic("keyed").get(b"3") == first.topic("keyed").get(b"3")
-    one, other = (engine_of(store).index.positions() for store in copies)
-    assert (one.tail, one.chain, one.catalog, one.era) == (other.tail, other.chain, other.catalog, 1)
+    first_positions, other = (engine_of(store).index.positions() for store in copies)
+    assert (first_positions.tail, first_positions.chain, first_positions.catalog, first_positions.era) == (
+        other.tail,
+        other.chain,
+        other.catalog,
+        1,
+    )
 
 
 def test_building_a_key_index_reports_progress_for_each_batch(copies: list[Store]) -> None:
@@ -113,7 +118,7 @@ def test_copy_of_a_removed_batch_does_not_lower_the_log_end_offset(copies: list[
     _copy_live_batches(engine_of(first), {segment.number_of(rows[0].position)})
     assert engine_of(first).positions().tail > tail
     assert topic.append(b"next").offset == 3
-    assert [one.value for one in second.topic("trimmed").read()] == [b"next"]
+    assert [record.value for record in second.topic("trimmed").read()] == [b"next"]
 
 
 def test_unconfirmed_commit_is_never_appended_again_and_the_next_leader_decides(copies: list[Store]) -> None:
@@ -123,11 +128,11 @@ def test_unconfirmed_commit_is_never_appended_again_and_the_next_leader_decides(
     leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append(b"unconfirmed", partition=1)
-    assert [one.value for one in first.topic("t").read(1)] == [b"confirmed"]
+    assert [record.value for record in first.topic("t").read(1)] == [b"confirmed"]
     engine_of(first).follow()
     Leader(engine_of(second), 2, FollowerJournal(engine_of(first)))  # it has the commit, so the commit counts
     second.topic("t").append(b"after", partition=1)
-    assert [one.value for one in first.topic("t").read(1)] == [b"confirmed", b"unconfirmed", b"after"]
+    assert [record.value for record in first.topic("t").read(1)] == [b"confirmed", b"unconfirmed", b"after"]
     assert contents(first) == contents(second)
 
 
@@ -151,7 +156,7 @@ def test_commit_that_other_hosts_have_is_not_repeated_when_the_index_fails(
     monkeypatch.setattr(disk, "on_fault_point", None)
     Leader(engine_of(first), 2, FollowerJournal(engine_of(second)))
     topic.append(b"after", partition=1)
-    assert [one.value for one in second.topic("t").read(1)] == [b"once", b"after"]
+    assert [record.value for record in second.topic("t").read(1)] == [b"once", b"after"]
     assert contents(first) == contents(second)
 
 
@@ -183,14 +188,15 @@ def test_a_leader_whose_map_is_full_after_the_confirmation_stays_the_leader(
     assert engine_of(first).read(Snapshot.share_members, b"") == [(b"member", b"kept")]
     for store, size in zip(copies, sizes, strict=True):
         assert engine_of(store).index.map.size() >= 4 * size
-        assert [one.value for one in store.topic("keys").read()] == [b"early", b"once"]
+        assert [record.value for record in store.topic("keys").read()] == [b"early", b"once"]
         assert getattr(store.topic("keys").get(b"a"), "value", None) == b"early"
 
 
 def test_commit_that_the_next_leader_lacks_is_truncated(copies: list[Store]) -> None:
     first, second = copies
     leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
-    leader.followers, leader.loses_answers = (), True
+    leader.followers = ()
+    leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append_many([b"lost" * 2000] * 100, partition=1)  # in a segment of its own
     engine_of(first).follow()
@@ -198,14 +204,15 @@ def test_commit_that_the_next_leader_lacks_is_truncated(copies: list[Store]) -> 
     assert own.end.position > own.published.position
     Leader(engine_of(second), 2, own)
     second.topic("t").append(b"after", partition=1)
-    assert [one.value for one in first.topic("t").read(1)] == [b"after"]
+    assert [record.value for record in first.topic("t").read(1)] == [b"after"]
     assert contents(first) == contents(second)
 
 
 def test_failed_truncation_is_finished_by_the_next_one(copies: list[Store], monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = copies
     leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
-    leader.followers, leader.loses_answers = (), True
+    leader.followers = ()
+    leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("t").append_many([b"lost" * 2000] * 100, partition=1)  # in a segment of its own
     engine_of(first).follow()
@@ -263,12 +270,12 @@ def test_tail_survives_a_lost_index_without_an_effect(copies: list[Store], tmp_p
     second.close()
     disk.unlink(tmp_path / "b" / "index")
     with kafkalite.connect(tmp_path / "b") as again:
-        assert [one.value for one in again.topic("t").read(1)] == [b"0", b"1", b"2"]
+        assert [record.value for record in again.topic("t").read(1)] == [b"0", b"1", b"2"]
         follower = FollowerJournal(engine_of(again))
         assert follower.end == end
         assert engine_of(again).index.positions().era == 1
         follower.publish(end.position)
-        assert [one.value for one in again.topic("t").read(1)][-1] == b"unconfirmed"
+        assert [record.value for record in again.topic("t").read(1)][-1] == b"unconfirmed"
         assert again.check().ok
     copies[1] = first
 
@@ -310,11 +317,11 @@ def test_key_histories_match_after_merging_deleting_and_a_failover(copies: list[
                 (topic.append(b"v", key=key).offset, key) for key in itertools.islice(itertools.cycle(keys), count)
             ]
         assert topic.delete_key(gone) == sum(key == gone for _, key in expected)
-        expected = [one for one in expected if one[1] != gone]
+        expected = [entry for entry in expected if entry[1] != gone]
         for store in copies:
-            assert [(one.offset, one.key) for one in store.topic("keyed").read()] == expected
-            found = [(one.offset, key) for key in keys for one in store.topic("keyed").read(key=key)]
-            assert sorted(found) == expected
+            assert [(record.offset, record.key) for record in store.topic("keyed").read()] == expected
+            by_key = [(record.offset, key) for key in keys for record in store.topic("keyed").read(key=key)]
+            assert sorted(by_key) == expected
             assert store.check().ok
 
 
@@ -323,14 +330,15 @@ def test_the_next_leader_decides_an_unconfirmed_deletion(copies: list[Store], is
     first, second = copies
     leader = Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
     first.topic("keyed", key_index=True).append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"a"])
-    leader.followers, leader.loses_answers = leader.followers if is_shipped else (), True
+    leader.followers = leader.followers if is_shipped else ()
+    leader.loses_answers = True
     with pytest.raises(OutcomeUnknownError):
         first.topic("keyed").delete_key(b"a")
     engine_of(first).follow()
     Leader(engine_of(second), 2, FollowerJournal(engine_of(first)))
     second.topic("t").append(b"after")
     for store in copies:
-        assert [one.offset for one in store.topic("keyed").read(key=b"a")] == ([] if is_shipped else [0, 2])
+        assert [record.offset for record in store.topic("keyed").read(key=b"a")] == ([] if is_shipped else [0, 2])
     assert contents(first) == contents(second)
 
 
