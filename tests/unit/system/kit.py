@@ -27,8 +27,8 @@ class Process:
 
 
 def modes(directory: Path) -> set[tuple[str, int]]:
-    found = [path.lstat().st_mode for path in directory.rglob("*")]
-    return {("directory" if stat.S_ISDIR(mode) else "file", stat.S_IMODE(mode)) for mode in found}
+    file_modes = [path.lstat().st_mode for path in directory.rglob("*")]
+    return {("directory" if stat.S_ISDIR(mode) else "file", stat.S_IMODE(mode)) for mode in file_modes}
 
 
 def use_everything(path: Path) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""Each kind of memory barrier can be called here. That it orders memory follows from the reasons in its module."""
+"""Each kind of memory barrier can be called. Its ordering guarantees are explained in its module, not tested here."""
 
 import sys
 

@@ -95,11 +95,11 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
     with kafkalite.connect(path) as store:
         for value in values:
             store.topic("t").append(value)
-        assert [one.value for one in store.topic("t").read()] == values
+        assert [record.value for record in store.topic("t").read()] == values
     path.write_bytes(path.read_bytes().replace(values.pop(9), bytes(50_000)))
     kafkalite.repair(path)
     with kafkalite.connect(path) as store:
-        assert [one.value for one in store.topic("t").read()] == values
+        assert [record.value for record in store.topic("t").read()] == values
         assert store.check().ok
 
 

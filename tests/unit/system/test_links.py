@@ -40,7 +40,7 @@ def names_of(place: Place) -> Iterator[Path]:
 
 def contents(directory: Path) -> dict[Path, tuple[int, bytes | None]]:
     files = [directory, *directory.rglob("*")]
-    return {one: (one.stat().st_mode, one.read_bytes() if one.is_file() else None) for one in files}
+    return {file: (file.stat().st_mode, file.read_bytes() if file.is_file() else None) for file in files}
 
 
 def outside_directory(tmp_path: Path) -> Path:

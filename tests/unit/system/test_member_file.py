@@ -24,64 +24,64 @@ from tests.unit.system.kit import Process
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[tuple[Process, Process]]:
-    one, other = Process(tmp_path), Process(tmp_path)
-    yield one, other
-    one.die()
+    owner, other = Process(tmp_path), Process(tmp_path)
+    yield owner, other
+    owner.die()
     other.die()
 
 
 def test_member_is_alive_while_it_holds_its_lock(processes: tuple[Process, Process]) -> None:
-    one, other = processes
-    file = one.files.create(new_name(), 1000)
-    assert one.files.is_alive(file.name)
+    owner, other = processes
+    file = owner.files.create(new_name(), 1000)
+    assert owner.files.is_alive(file.name)
     assert other.files.is_alive(f"any-client-{file.name}")
     assert other.files.dead() == set()
-    one.die()
+    owner.die()
     assert not other.files.is_alive(file.name)
     assert other.files.dead() == {file.name}
 
 
 def test_absent_or_removed_member_is_not_dead_and_sends_no_heartbeat(processes: tuple[Process, Process]) -> None:
-    one, other = processes
-    file, beside = one.files.create(new_name(), 1000), one.files.create(new_name(), 1000)
+    owner, other = processes
+    file, beside = owner.files.create(new_name(), 1000), owner.files.create(new_name(), 1000)
     seen = other.files.find(file.name)
     assert seen is not None
     seen.words[HEARTBEAT] = 0
     beside.words[HEARTBEAT] = 1
     before = clock.awake_ms()
-    one.files.beat()
+    owner.files.beat()
     assert file.words[HEARTBEAT] == 0
     assert before <= beside.words[HEARTBEAT] <= clock.awake_ms()
-    one.die()
+    owner.die()
     assert other.files.dead() == {beside.name}
 
 
 def test_ended_member_leaves_no_file_or_lock(processes: tuple[Process, Process]) -> None:
-    one, other = processes
-    file, beside = one.files.create(new_name(), 1000), one.files.create(new_name(), 1000)
-    one.files.end(file)
-    one.files.end(file)
+    owner, other = processes
+    file, beside = owner.files.create(new_name(), 1000), owner.files.create(new_name(), 1000)
+    owner.files.end(file)
+    owner.files.end(file)
     assert other.files.names() == {beside.name}
     assert other.files.find(file.name) is None
-    assert not one.files.is_alive(file.name)
+    assert not owner.files.is_alive(file.name)
     assert not other.files.is_alive(file.name)
     assert other.files.is_alive(beside.name)
     file.move(1, 2)  # it wakes up late: nobody reads that
 
 
 def test_full_disk_leaves_no_member_file_or_lock(processes: tuple[Process, Process]) -> None:
-    one, other = processes
+    owner, other = processes
     name = new_name()
     with Injector(failing(errno.ENOSPC, lasting=False), 2) as fault, pytest.raises(StoreFullError):
-        one.files.create(name, 1000)
+        owner.files.create(name, 1000)
     assert fault.struck == "zeros"
     assert other.files.names() == set()
     assert not other.files.is_alive(name)
 
 
 def test_positions_are_seen_by_others(processes: tuple[Process, Process]) -> None:
-    one, other = processes
-    file = one.files.create(new_name(), 1234, is_passive=True)
+    owner, other = processes
+    file = owner.files.create(new_name(), 1234, is_passive=True)
     seen = other.files.find(f"any-client-{file.name}")
     assert seen is not None
     assert seen.words[: IN_FLIGHT + 1].tolist() == [file.words[HEARTBEAT], 1234, 0, 1, 0]
@@ -110,8 +110,8 @@ def test_member_without_cells_reports_progress(processes: tuple[Process, Process
 
 
 def test_file_grows_during_delivery_and_while_others_read_it(processes: tuple[Process, Process]) -> None:
-    one, other = processes
-    file = one.files.create(new_name(), 1000)
+    owner, other = processes
+    file = owner.files.create(new_name(), 1000)
     file.keep({1: 10})
     file.begin(1, 10)
     before, seen = file.words, other.files.find(file.name)
@@ -127,9 +127,9 @@ def test_file_grows_during_delivery_and_while_others_read_it(processes: tuple[Pr
 
 
 def test_missing_file_of_a_static_member_is_recreated(processes: tuple[Process, Process]) -> None:
-    one, other = processes
+    owner, other = processes
     name = "0123456789abcde"
-    file = one.files.find_or_create(f"c-{name}", 2**62)
+    file = owner.files.find_or_create(f"c-{name}", 2**62)
     assert file is not None
     file.words[DEADLINE] = 5
     again = other.files.find_or_create(f"c-{name}", 7)
@@ -143,12 +143,12 @@ def test_missing_file_of_a_static_member_is_recreated(processes: tuple[Process, 
     "member_id", ["", "consumer-1", "a-b-c", "0123456789ABCDE", "x-" + "f" * 16, "x-../../page/abc"]
 )
 def test_kafka_client_member_id_maps_to_a_file_name(processes: tuple[Process, Process], member_id: str) -> None:
-    one, other = processes
+    owner, other = processes
     name = file_name(member_id)
     assert not name.strip("0123456789abcdef")
     assert (len(name), file_name(f"{member_id}.") == name) == (15, False)
     assert other.files.find(member_id) is None
-    one.files.create(name, 7)
+    owner.files.create(name, 7)
     assert other.files.is_alive(member_id)
     file = other.files.find(member_id)
     assert file is not None

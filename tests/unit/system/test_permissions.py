@@ -35,19 +35,19 @@ def test_every_file_gets_the_mode_of_the_store(tmp_path: Path, name: str, mode: 
     with kafkalite.connect(path, segment_bytes=1 << 19, durability="none") as store:
         store.topic("junk").append_many([bytes(400_000)] * 6)
     path.chmod(of_directories if path.is_dir() else mode)
-    wanted = {("file", mode), ("directory", of_directories)}
+    expected = {("file", mode), ("directory", of_directories)}
     for _ in use_everything(path):
-        assert modes(tmp_path) == wanted
+        assert modes(tmp_path) == expected
     with kafkalite.connect(path) as store:
         store.delete_topic("junk")
     report = vacuum(path)
     assert path.is_dir() or report.bytes_after < report.bytes_before
-    assert modes(tmp_path) == wanted
+    assert modes(tmp_path) == expected
     with kafkalite.connect(path) as store:
         log_id = engine_of(store).topic("t").log_id(0)
     flip(path, frames_of(path, log_id)[0].position + 200)
     assert repair(path).outcome == "journal"
-    assert modes(tmp_path) == wanted
+    assert modes(tmp_path) == expected
 
 
 def test_an_unfinished_backup_is_as_private_as_its_store(tmp_path: Path) -> None:

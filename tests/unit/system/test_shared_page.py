@@ -1,4 +1,4 @@
-"""The shared page: who holds a lock, and who sleeps on a log, between maps of the same file."""
+"""The shared page: lock holders and waiting readers, as seen through separate memory maps of the same file."""
 
 import random
 from pathlib import Path
@@ -15,26 +15,26 @@ def pages(tmp_path: Path) -> tuple[SharedPage, SharedPage]:
 
 
 def test_writes_are_visible_through_another_map(pages: tuple[SharedPage, SharedPage], tmp_path: Path) -> None:
-    one, other = pages
+    page, other = pages
     assert (tmp_path / "page").stat().st_size == SIZE
-    one.arm(16)
+    page.arm(16)
     assert other.disarm(16)
-    assert not one.disarm(16)
-    one.set_flushed(2**64 - 1, 40)
+    assert not page.disarm(16)
+    page.set_flushed(2**64 - 1, 40)
     assert other.flush_state() == (2**64 - 1, 0)
-    one.set_flushed(2**64 - 1, 2)
+    page.set_flushed(2**64 - 1, 2)
     assert other.flushed() == (2**64 - 1, 2, 42)
 
 
 def test_flush_due_time_is_cleared_when_the_flush_ends(pages: tuple[SharedPage, SharedPage]) -> None:
-    one, other = pages
-    one.set_flushed(7, 0)
-    one.set_flush_due(2**63)
+    page, other = pages
+    page.set_flushed(7, 0)
+    page.set_flush_due(2**63)
     assert other.flush_state() == (7, 2**63)
     other.set_flush_due(0)
-    assert one.flush_state() == (7, 0)
-    one.set_flush_due(1)
-    one.set_flushed(8, 0)
+    assert page.flush_state() == (7, 0)
+    page.set_flush_due(1)
+    page.set_flushed(8, 0)
     assert other.flush_state() == (8, 0)
 
 
@@ -43,14 +43,14 @@ def test_flush_due_time_is_cleared_when_the_flush_ends(pages: tuple[SharedPage, 
 def test_torn_flushed_position_falls_back_to_the_previous_one(
     pages: tuple[SharedPage, SharedPage], flushes: int, words: int
 ) -> None:
-    one, other = pages
-    one.restore_flushed(Flushed(1 << 32, 6, 0))
+    page, other = pages
+    page.restore_flushed(Flushed(1 << 32, 6, 0))
     for flush in range(1, flushes + 1):
-        one.set_flushed(flush + 1 << 32, 0)
+        page.set_flushed(flush + 1 << 32, 0)
     before = other.flushed()
-    one.flush_words = Killed(one.flush_words, words)  # type: ignore[assignment]
+    page.flush_words = Killed(page.flush_words, words)  # type: ignore[assignment]
     with pytest.raises(Killed.Error):
-        one.set_flushed(1 << 40, 0)
+        page.set_flushed(1 << 40, 0)
     after = other.flushed()
     assert after.count == before.count
     assert after.end == (before.end if words < 2 else 1 << 40)
@@ -63,7 +63,8 @@ class Killed:
         pass
 
     def __init__(self, words: memoryview, left: int) -> None:
-        self._words, self._left = words, left
+        self._words = words
+        self._left = left
 
     def __getitem__(self, number: int) -> int:
         return int(self._words[number])
@@ -81,12 +82,12 @@ def test_garbage_flushed_position_is_ignored(pages: tuple[SharedPage, SharedPage
 
 
 def test_index_never_lowers_the_flushed_position_of_the_page(pages: tuple[SharedPage, SharedPage]) -> None:
-    one, other = pages
-    one.set_flush_due(1)
-    one.restore_flushed(Flushed(100, 3, 50))
+    page, other = pages
+    page.set_flush_due(1)
+    page.restore_flushed(Flushed(100, 3, 50))
     assert (other.flushed(), other.flush_state()) == ((100, 3, 50), (100, 1))
-    one.set_flushed(200, 10)
-    one.restore_flushed(Flushed(100, 3, 50))
+    page.set_flushed(200, 10)
+    page.restore_flushed(Flushed(100, 3, 50))
     assert other.flushed() == (200, 4, 60)
 
 
@@ -101,10 +102,10 @@ def test_closed_page_returns_zeros(tmp_path: Path) -> None:
 
 
 def test_each_lock_has_its_own_holder_slot(pages: tuple[SharedPage, SharedPage]) -> None:
-    one, other = pages
+    page, other = pages
     for number in range(len(locks.NAMES)):
         assert other.holder(number) is None
-        one.holder_setter(number)()
+        page.holder_setter(number)()
         assert other.holder(number) == processes.current()
     assert other.flush_state() == (0, 0)
     assert not any(other.disarm(log_id) for log_id in range(256))
@@ -142,17 +143,17 @@ def test_without_a_directory_there_is_private_memory() -> None:
 
 
 def test_group_epochs_are_shared_and_isolated(pages: tuple[SharedPage, SharedPage]) -> None:
-    one, other = pages
-    assert len(one.epochs) == GROUPS
-    one.epochs[0], one.epochs[GROUPS - 1] = 1, 2**64 - 1
+    page, other = pages
+    assert len(page.epochs) == GROUPS
+    page.epochs[0], page.epochs[GROUPS - 1] = 1, 2**64 - 1
     assert [at for at in range(GROUPS) if other.epochs[at]] == [0, GROUPS - 1]
     with pytest.raises(ValueError, match="format"):
-        one.epochs[5] = 2**64
+        page.epochs[5] = 2**64
     assert (other.flush_state(), other.holder(locks.WRITE)) == ((0, 0), None)
     assert not any(other.disarm(log_id) for log_id in range(256))
-    one.close()
+    page.close()
     with pytest.raises(ValueError, match="released"):
-        one.epochs[0]
+        page.epochs[0]
 
 
 def test_epochs_of_groups_spread_over_the_page() -> None:

@@ -25,12 +25,12 @@ def wakeups(tmp_path: Path) -> Iterator[tuple[Wakeup, Wakeup]]:
     """Of a sleeper and of who publishes, in a directory whose name is longer than a socket's may be."""
     directory = tmp_path / ("long" * 40)
     directory.mkdir()
-    found = Wakeup(directory, SharedPage(directory)), Wakeup(directory, SharedPage(directory))
-    yield found
+    pair = Wakeup(directory, SharedPage(directory)), Wakeup(directory, SharedPage(directory))
+    yield pair
     assert list(directory.glob("*.wake")) == []
-    for one in found:
-        one.close()
-        one.close()
+    for instance in pair:
+        instance.close()
+        instance.close()
 
 
 class Sleeper:
@@ -104,9 +104,9 @@ class Between:
         self._armed = armed
 
     def __getitem__(self, place: int) -> int:
-        found = self._armed[place]
+        was_armed = self._armed[place]
         self._armed[place] = 1
-        return found
+        return was_armed
 
     def __setitem__(self, place: int, value: int) -> None:
         self._armed[place] = value
