@@ -1,4 +1,4 @@
-"""What a pool does to a task, one step at a time."""
+"""Helpers that perform a worker pool's operations on a task, one step at a time."""
 
 import base64
 import os

@@ -1,4 +1,4 @@
-"""A backlog drains, and gives its space back."""
+"""A backlog of tasks drains, and its disk space is reclaimed."""
 
 import os
 from collections.abc import Callable

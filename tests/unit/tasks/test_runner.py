@@ -1,4 +1,4 @@
-"""What follows from each outcome of an attempt."""
+"""How the task runner handles each outcome of an attempt."""
 
 import asyncio
 import json

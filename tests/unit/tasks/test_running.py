@@ -1,4 +1,4 @@
-"""There are about as many slots as tasks run at once."""
+"""The keys of the `running` topic, called *slots*, are reused, so their number stays near that of concurrent tasks."""
 
 from kafkalite.tasks import Tasks, running
 from tests.unit.tasks.kit import declare, deliver, lose_worker

@@ -1,4 +1,7 @@
-"""Which task stands in for a new one, and which must wait. `contract/test_tasks.py` covers transactions."""
+"""Unique keys: when an existing task absorbs a new one, and when the new one must wait.
+
+`contract/test_tasks.py` covers transactions.
+"""
 
 import pytest
 

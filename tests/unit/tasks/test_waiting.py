@@ -1,4 +1,4 @@
-"""What waiting for results costs: one wait starts no scan, and many are not woken for each other's tasks."""
+"""The cost of waiting for results: a single waiter starts no scan, and waiters are not woken by unrelated tasks."""
 
 import asyncio
 from collections import Counter
