@@ -19,6 +19,6 @@ def store(tmp_path: Path) -> Iterator[kafkalite.Store]:
 
 def fill(store: kafkalite.Store, *partitions: list[bytes]) -> kafkalite.Topic[bytes, Any]:
     topic = store.topic("jobs", partitions=len(partitions))
-    for number, given in enumerate(partitions):
-        topic.append_many(given, partition=number)
+    for number, values in enumerate(partitions):
+        topic.append_many(values, partition=number)
     return topic

@@ -149,9 +149,14 @@ def test_callback_that_no_other_process_can_import_is_refused(store: kafkalite.S
 
 
 def test_async_handlers_are_recognized_through_partials_and_objects() -> None:
-    given = [asynchronous, functools.partial(asynchronous), AsynchronousDesk(), functools.partial(AsynchronousDesk())]
-    assert [checked_handling(one).is_async for one in given] == [True] * 4
-    assert [checked_handling(one).is_async for one in (handle, functools.partial(handle))] == [False] * 2
+    handlers = [
+        asynchronous,
+        functools.partial(asynchronous),
+        AsynchronousDesk(),
+        functools.partial(AsynchronousDesk()),
+    ]
+    assert [checked_handling(handler).is_async for handler in handlers] == [True] * 4
+    assert [checked_handling(handler).is_async for handler in (handle, functools.partial(handle))] == [False] * 2
 
 
 def test_a_run_to_the_end_does_not_wait_for_a_topic(store: kafkalite.Store) -> None:

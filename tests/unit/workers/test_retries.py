@@ -13,7 +13,7 @@ from kafkalite.system import clock
 
 
 def test_the_default_delays_span_minutes_and_are_capped() -> None:
-    assert [Backoff(jitter=0).delay(one) for one in (1, 2, 3, 4, 5, 32767)] == [1, 5, 25, 125, 600, 600]
+    assert [Backoff(jitter=0).delay(attempt) for attempt in (1, 2, 3, 4, 5, 32767)] == [1, 5, 25, 125, 600, 600]
     assert Backoff(initial=0).delay(32767) == 0
 
 
@@ -29,8 +29,8 @@ def test_a_number_is_a_fixed_delay() -> None:
 
 
 def test_invalid_values_are_named() -> None:
-    given: dict[str, Any] = {"initial": float("nan"), "factor": 0.5, "maximum": 0.5, "jitter": True}
-    for name, value in given.items():
+    invalid: dict[str, Any] = {"initial": float("nan"), "factor": 0.5, "maximum": 0.5, "jitter": True}
+    for name, value in invalid.items():
         with pytest.raises(ConfigError, match=f"{name}={value}"):
             Backoff(**{name: value})
     with pytest.raises(ConfigError, match="delay='soon'"):
@@ -38,10 +38,10 @@ def test_invalid_values_are_named() -> None:
 
 
 def test_retry_after_takes_seconds_or_a_timedelta() -> None:
-    assert [RetryAfter(one).seconds for one in (1.5, timedelta(minutes=2), timedelta(seconds=-1))] == [1.5, 120, 0]
+    assert [RetryAfter(delay).seconds for delay in (1.5, timedelta(minutes=2), timedelta(seconds=-1))] == [1.5, 120, 0]
 
 
 def test_retry_after_takes_the_http_header() -> None:
     in_a_minute = formatdate(clock.now_ms() // 1000 + 60, usegmt=True)
     assert 59 < RetryAfter(in_a_minute).seconds <= 60
-    assert [RetryAfter(one).seconds for one in ("120", "Fri, 31 Dec 1999 23:59:59 GMT")] == [120, 0]
+    assert [RetryAfter(header).seconds for header in ("120", "Fri, 31 Dec 1999 23:59:59 GMT")] == [120, 0]

@@ -1,4 +1,7 @@
-"""When a suspect gets its turn, and what the dead letter of a job says if no worker could explain it."""
+"""When a *suspect*, a record that was in flight during repeated worker crashes, is run again.
+
+Also covers what a job's dead letter says if no worker could report the cause.
+"""
 
 from collections import defaultdict
 from typing import Any
@@ -130,7 +133,9 @@ def test_the_cause_reaches_the_member_that_writes_the_letter(
             first._acquisitions._exchange(1)
         with store.share_group("g", "jobs", **options) as second:
             second.poll(timeout=0)
-    assert [one.error for one in kafkalite.dead_letters(store, "dead")] == [f"its {cause} during its last delivery"]
+    assert [letter.error for letter in kafkalite.dead_letters(store, "dead")] == [
+        f"its {cause} during its last delivery"
+    ]
 
 
 def test_a_late_acknowledgement_is_logged_by_name(
