@@ -1,4 +1,4 @@
-"""Settings: what a caller may give, in which form, and what the error says."""
+"""Settings: the accepted values and their forms, and the error messages for invalid ones."""
 
 from collections.abc import Sequence
 from typing import Any, Literal, get_args, get_type_hints

@@ -25,7 +25,7 @@ class Time:
 
     def advance(self, seconds: float) -> None:
         self.now += seconds
-        for timer in [one for one in self.timers if one.due <= self.now]:
+        for timer in [pending for pending in self.timers if pending.due <= self.now]:
             timer.cancel()
             timer.call()
 
@@ -41,15 +41,15 @@ class Timer:
         return self in self.time.timers
 
     def cancel(self) -> None:
-        self.time.timers = [one for one in self.time.timers if one is not self]
+        self.time.timers = [timer for timer in self.time.timers if timer is not self]
 
 
 @pytest.fixture
 def time(monkeypatch: pytest.MonkeyPatch) -> Iterator[Time]:
-    found = Time()
-    monkeypatch.setattr(log, "monotonic", lambda: found.now)
-    monkeypatch.setattr("threading.Timer", lambda *given: Timer(found, *given))
-    yield found
+    fake_time = Time()
+    monkeypatch.setattr(log, "monotonic", lambda: fake_time.now)
+    monkeypatch.setattr("threading.Timer", lambda *arguments: Timer(fake_time, *arguments))
+    yield fake_time
     log.end_repeated()
 
 
@@ -75,7 +75,7 @@ def test_each_outage_and_each_new_cause_is_logged(time: Time, caplog: pytest.Log
             outage.fail(cause)
         outage.end()
         time.advance(5)
-    assert [one.split()[-1] for one in caplog.messages] == ["refused", "full", "s)"] * 3
+    assert [message.split()[-1] for message in caplog.messages] == ["refused", "full", "s)"] * 3
 
 
 @pytest.mark.parametrize("kind", ["flapping", "varying"])
@@ -96,7 +96,7 @@ def test_one_success_does_not_end_a_shared_outage(time: Time, caplog: pytest.Log
     for number in range(20):
         with outage:
             _ = 1 // (number % 2)
-    assert [(one.levelname, bool(one.exc_info)) for one in caplog.records] == [("ERROR", True)]
+    assert [(record.levelname, bool(record.exc_info)) for record in caplog.records] == [("ERROR", True)]
     time.advance(60)
     assert caplog.messages[1:] == ["a task works again (it failed 10 times in 0 s)"]
 
@@ -106,7 +106,7 @@ def test_omitted_lines_are_counted_and_logged_at_debug(time: Time, caplog: pytes
         for number in range(50):
             rarely.warning("record %d", number)
             time.advance(1)
-    assert [one.levelname for one in caplog.records] == ["WARNING"] * 5 + ["DEBUG"] * 45
+    assert [record.levelname for record in caplog.records] == ["WARNING"] * 5 + ["DEBUG"] * 45
     caplog.clear()
     time.advance(58)
     assert not caplog.records
@@ -136,4 +136,4 @@ def test_lines_of_the_kafka_client(caplog: pytest.LogCaptureFixture) -> None:
     with socket.socket() as closed, pytest.raises(kafkalite.KafkaTimeoutError):  # noqa: PT012
         closed.bind(("127.0.0.1", 0))
         kafkalite.connect(f"kafka://127.0.0.1:{closed.getsockname()[1]}", config=config)
-    assert 0 < sum("Connect to" in one for one in caplog.messages) <= 2 * log.MAX_SIMILAR
+    assert 0 < sum("Connect to" in message for message in caplog.messages) <= 2 * log.MAX_SIMILAR

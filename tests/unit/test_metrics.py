@@ -1,4 +1,4 @@
-"""Metrics: what a scrape says of a store, and that the dashboard and the page know the same names."""
+"""Metrics: what a scrape reports about a store, and that the dashboard and the reference use the same names."""
 
 import json
 import re
@@ -36,9 +36,9 @@ def registry(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> Coll
     store.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 2})
     TaskStore(store)
     Uploader(store, (tmp_path / "bucket").as_uri()).sync()
-    found = CollectorRegistry()
-    found.register(StoreCollector(store))
-    return found
+    collectors = CollectorRegistry()
+    collectors.register(StoreCollector(store))
+    return collectors
 
 
 def test_scrape_reports_the_stores_contents(registry: CollectorRegistry) -> None:

@@ -1,4 +1,4 @@
-"""The pytest plugin: what a user's tests get by naming its fixture, seen from runs of pytest inside this one."""
+"""The fixture that the pytest plugin gives to a user's tests, checked through nested runs of pytest."""
 
 from importlib.metadata import entry_points
 
@@ -11,8 +11,8 @@ pytest_plugins = ["pytester"]
 
 
 def test_pytest_finds_it_by_its_entry_point() -> None:
-    found = [entry.value for entry in entry_points(group="pytest11") if entry.name == "kafkalite"]
-    assert set(found) == {"kafkalite.pytest_plugin"}
+    plugins = [entry.value for entry in entry_points(group="pytest11") if entry.name == "kafkalite"]
+    assert set(plugins) == {"kafkalite.pytest_plugin"}
 
 
 def test_store_fixture_works_and_passes_check(kafkalite_store: kafkalite.Store) -> None:
@@ -62,8 +62,8 @@ def test_damage_is_an_error_of_the_test_that_left_it(pytester: pytest.Pytester) 
                 file.seek(data.index(b"a value"))
                 file.write(b"X")
     """
-    found, said = outcomes(pytester, code)
-    assert found == {"passed": 1, "errors": 1}
+    counts, said = outcomes(pytester, code)
+    assert counts == {"passed": 1, "errors": 1}
     assert "the test left a damaged store: " in said
     assert "can be followed only to" in said
 
@@ -78,8 +78,8 @@ def test_what_a_producer_could_not_deliver_is_an_error_of_the_test(pytester: pyt
             kafkalite_store.delete_topic("orders")
             globals()["kept"] = producer
     """
-    found, said = outcomes(pytester, code)
-    assert found == {"passed": 1, "errors": 1}
+    counts, said = outcomes(pytester, code)
+    assert counts == {"passed": 1, "errors": 1}
     assert "DeliveryError" in said
 
 
