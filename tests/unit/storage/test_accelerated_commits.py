@@ -27,6 +27,7 @@ from kafkalite.system.shared_page import LONG_AGO
 from tests.conftest import OpenStore
 from tests.kit import random_commits
 from tests.kit.manual_clock import ManualClock
+from tests.unit.aio.kit import soon
 from tests.unit.storage import kit
 from tests.unit.storage.kit import LOG, Fault
 
@@ -366,7 +367,7 @@ def test_the_event_loop_appends_only_what_need_not_wait(tmp_path: Path) -> None:
         async with kafkalite.aio.connect(tmp_path / "s.klite", durability="none") as store:
             topic = await store.topic("t")
             await topic.append(b"first")
-            await asyncio.to_thread(store._appender.finish)
+            await soon(lambda: store._appender.is_idle)
             asyncio.get_running_loop().call_soon(other := Mock())
             with accepted(records=1):
                 await topic.append(b"in the loop")
