@@ -101,7 +101,10 @@ def sanitize(record: "logging.LogRecord") -> bool:
 
     error = _exception_of(record)
     if error is not None:
-        record.exc_text = _shortened(traceback_text(error))
+        # The exception may be the user's, and formatting it may raise. Handlers use this text instead of trying again.
+        record.exc_text = printable(type(error).__name__)
+        with interrupts.suppress(Exception):
+            record.exc_text = _shortened(traceback_text(error))
     return True
 
 
