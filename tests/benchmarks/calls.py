@@ -70,10 +70,12 @@ def median_call(call: Callable[[], object]) -> Callable[[], float]:
 
 def appends(folder: Path, count: int, *, is_durable: bool, is_conditional: bool) -> Rows:
     name = f"{'conditional ' * is_conditional}append, {'flushed' if is_durable else 'unflushed'}"
-    keys, versions = itertools.cycle([b"%d" % random.randrange(5000) for _ in range(20_000)]), itertools.count()
+    keys = itertools.cycle([b"%d" % random.randrange(5000) for _ in range(20_000)])
+    versions = itertools.count()
     (folder := folder / name).mkdir()
     with Kafkalite.opened(folder, durable=is_durable) as own, Sqlite.opened(folder, durable=is_durable) as peer:
-        topic, last = own.store.topic("events", key_index=is_conditional), dict[bytes, int]()
+        topic = own.store.topic("events", key_index=is_conditional)
+        last = dict[bytes, int]()
         peer.execute("create table events(id integer primary key, key blob, version int, timestamp_ms int, value blob)")
         if is_conditional:
             peer.execute("create unique index by_key on events(key, version)")
@@ -88,13 +90,15 @@ def appends(folder: Path, count: int, *, is_durable: bool, is_conditional: bool)
 
         async def awaited() -> float:
             async with kafkalite.aio.connect(own.store.path) as store:
-                append, times = (await store.topic("events")).append, [time.perf_counter()]
+                append = (await store.topic("events")).append
+                times = [time.perf_counter()]
                 for _ in range(TURN):
                     await append(VALUE, key=next(keys))
                     times.append(time.perf_counter())
             return statistics.median(end - start for start, end in itertools.pairwise(times))
 
-        rounds, ours = 1 + count // 2000, conditional if is_conditional else lambda: topic.append(VALUE, key=next(keys))
+        rounds = 1 + count // 2000
+        ours = conditional if is_conditional else lambda: topic.append(VALUE, key=next(keys))
         yield name, alternating(rounds, median_call(ours), median_call(insert))
         if not is_conditional:
             yield (
@@ -105,7 +109,8 @@ def appends(folder: Path, count: int, *, is_durable: bool, is_conditional: bool)
 
 def writers(folder: Path, count: int, peers: Sequence[type[Peer]], processes: int) -> list[float]:
     """Return the elapsed time for each record, while several processes append."""
-    measure, effort = in_turns(partial(append_from_processes, processes=processes)), Effort(seconds=count / EVENTS)
+    measure = in_turns(partial(append_from_processes, processes=processes))
+    effort = Effort(seconds=count / EVENTS)
     rounds = [measure(peers, folder, effort) for _ in range(1 + 4 * count // EVENTS)]
     return [1e6 / statistics.median(measurements[peer][0] for measurements in rounds) for peer in peers]
 
@@ -136,7 +141,8 @@ def reads(folder: Path, count: int, data: Path | None) -> Rows:
         }
 
         def each(read: Callable[[], Any]) -> float:
-            began, records_read = time.perf_counter(), events.length(read())
+            began = time.perf_counter()
+            records_read = events.length(read())
             return (time.perf_counter() - began) / records_read
 
         for state in "as appended", "merged":
@@ -195,7 +201,8 @@ def in_child(arguments: Sequence[str], **environment: str) -> Any:
 
 
 def compare(arguments: Sequence[str]) -> Outcome:
-    accelerated, python = in_child(arguments), in_child(arguments, KAFKALITE_PURE_PYTHON="1")
+    accelerated = in_child(arguments)
+    python = in_child(arguments, KAFKALITE_PURE_PYTHON="1")
     (flush,), disk, (single, many), counts = map(accelerated.pop, ("flush", "disk", "spread", "counts"))
     lines = [["µs per record", "kafkalite", "SQLite", "SQLite / kafkalite", "without C", "SQLite / without C"]]
     for name, (own, theirs) in accelerated.items():
@@ -226,7 +233,8 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where stores are created: the disk to measure")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="renew the table on this page")
     parser.add_argument("--json", action="store_true", help="measure in this process, and print the raw numbers")
-    options, load = parser.parse_args(arguments), os.getloadavg()[0]
+    options = parser.parse_args(arguments)
+    load = os.getloadavg()[0]
     with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as folder:
         if options.json:
             print(json.dumps(dict(measure(Path(folder), options))))

@@ -55,7 +55,8 @@ def used(store: kafkalite.Store) -> int:
 
 def bound(store: kafkalite.Store) -> float:
     """What the store may take: live bytes by the ratio, three segments, three times the index."""
-    settings, engine = store.settings, engine_of(store)
+    settings = store.settings
+    engine = engine_of(store)
     usage = segment_space.usage_before(engine, engine.positions().tail >> 32)
     live = sum(usage.live.values()) + sum(len(segments) for segments in usage.internal.values()) * KIB
     index = disk.used_bytes(engine.current_location().index)
@@ -65,7 +66,8 @@ def bound(store: kafkalite.Store) -> float:
 @contextmanager
 def waits_measured(store: kafkalite.Store, month: Month) -> Iterator[None]:
     """Note the longest time from asking for WRITE to having it, in any thread."""
-    lock, holding = engine_of(store).locks.write, engine_of(store).locks.write.holding
+    lock = engine_of(store).locks.write
+    holding = engine_of(store).locks.write.holding
 
     def measured(timeout: float | None, call: Callable[..., Any], *arguments: Any) -> Any:
         asked = time.perf_counter()
@@ -82,7 +84,8 @@ def waits_measured(store: kafkalite.Store, month: Month) -> Iterator[None]:
 
 def write_month(directory: Path, size: int, *, is_cleaned: bool) -> Month:
     """Write `size` bytes within a month of simulated time."""
-    month, now = Month(), [1_700_000_000_000]
+    month = Month()
+    now = [1_700_000_000_000]
     settings = {"retention_ms": HOUR_MS} if is_cleaned else {}
     batches = size // (len(BATCH) * len(VALUE))
     with (
@@ -92,7 +95,8 @@ def write_month(directory: Path, size: int, *, is_cleaned: bool) -> Month:
         ) as store,
         waits_measured(store, month),
     ):
-        busy, kept = store.topic("busy", **settings), store.topic("kept")
+        busy = store.topic("busy", **settings)
+        kept = store.topic("kept")
         latest = store.topic("latest", cleanup_policy="compact" if is_cleaned else "delete")
         done = threading.Event()
         watcher = threading.Thread(target=watch, args=(store, month, done))

@@ -97,7 +97,8 @@ def written_bytes() -> int:
 @contextmanager
 def counted(costs: Counter[str]) -> Iterator[None]:
     """Add the block's CPU time in microseconds and the bytes that it writes to `costs`. Both include all threads."""
-    written, began = written_bytes(), time.process_time()
+    written = written_bytes()
+    began = time.process_time()
     yield
     costs["cpu"] += (time.process_time() - began) * 1e6
     costs["written"] += written_bytes() - written
@@ -105,7 +106,8 @@ def counted(costs: Counter[str]) -> Iterator[None]:
 
 def least_cpu(*runs: Callable[[], int]) -> list[float]:
     """Return each run's least CPU time in microseconds, divided by its result. The runs take turns."""
-    best, first = [math.inf] * len(runs), time.process_time()
+    best = [math.inf] * len(runs)
+    first = time.process_time()
     for _ in range(ROUNDS):
         for number, run in enumerate(runs):
             began = time.process_time()
@@ -122,7 +124,9 @@ def length(rows: Iterable[object]) -> int:
 
 def assert_equal(records: Iterable[kafkalite.Record[bytes, Any]], rows: Iterable[tuple[Any, ...]]) -> None:
     for record, (number, _, key, value) in zip(records, rows, strict=True):
-        assert (record.offset + 1, record.key, record.value) == (number, key, value)
+        assert record.offset + 1 == number
+        assert record.key == key
+        assert record.value == value
 
 
 def settle(store: kafkalite.Store) -> None:
@@ -159,7 +163,8 @@ def copy_open(store: kafkalite.Store, directory: Path) -> Path:
 
 
 def measure_recovery(outcome: Outcome, name: str, store: kafkalite.Store, directory: Path) -> None:
-    path, costs = copy_open(store, directory), Counter[str]()
+    path = copy_open(store, directory)
+    costs = Counter[str]()
     began = time.perf_counter()
     with counted(costs):
         recovered = kafkalite.connect(path)
@@ -211,7 +216,8 @@ def measure_replay(outcome: Outcome, name: str, topic: Topic, table: sqlite3.Con
         taken = TURN
         while taken == TURN:
             for number, scan in enumerate(scans):
-                began, taken = time.process_time(), length(islice(scan, TURN))
+                began = time.process_time()
+                taken = length(islice(scan, TURN))
                 seconds[number] += time.process_time() - began
             count += taken
         if sum(seconds) > ROUNDS_SECONDS:
@@ -228,7 +234,8 @@ def merge(store: kafkalite.Store) -> None:
 def measure_latency(outcome: Outcome, store: kafkalite.Store, flights: Sequence[Flight]) -> None:
     """Append durably to the topic, before the cleaner merges it and while it does, in a thread of this process."""
     store.alter(durability="commit")
-    topic, lines = store.topic("events"), (flight.line for flight in cycle(flights))
+    topic = store.topic("events")
+    lines = (flight.line for flight in cycle(flights))
 
     def latency(append: Callable[[bytes], object] = lambda line: topic.append(line, key=b"latency")) -> float:
         began = time.perf_counter()
@@ -240,7 +247,8 @@ def measure_latency(outcome: Outcome, store: kafkalite.Store, flights: Sequence[
         theirs = [latency(lambda line: table.execute(INSERT, (0, b"latency", line))) for _ in flights[::20]]
     idle = [latency() for _ in flights[::20]]
     with ThreadPoolExecutor(1) as thread:
-        merging, busy = thread.submit(merge, store), [latency(), latency()]
+        merging = thread.submit(merge, store)
+        busy = [latency(), latency()]
         while not merging.done():
             busy.append(latency())
         merging.result()
@@ -271,7 +279,10 @@ def measure_store(outcome: Outcome, directory: Path, flights: Sequence[Flight]) 
         topic = store.topic("events", key_index=True, merge_batches=False)
         plain_topic = plain.topic("events", merge_batches=False)
 
-        own, unindexed, theirs, merging = Counter[str](), Counter[str](), Counter[str](), Counter[str]()
+        own = Counter[str]()
+        unindexed = Counter[str]()
+        theirs = Counter[str]()
+        merging = Counter[str]()
         programs = (partial(append_to_store, store), own), (partial(append_to_table, table), theirs)
         fill(tenth, *programs, (partial(append_to_store, plain), unindexed))
         first_own, first_theirs, first_unindexed = (costs["cpu"] / len(tenth) for costs in (own, theirs, unindexed))

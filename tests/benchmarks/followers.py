@@ -69,7 +69,8 @@ def tasks(target: str, name: str, count: int, report: Callable[[object], None]) 
             await done.wait()
         await following
 
-    ready, done = queue.Queue[Any](), asyncio.Event()
+    ready = queue.Queue[Any]()
+    done = asyncio.Event()
     thread = threading.Thread(target=asyncio.run, args=(run(),))
     thread.start()
     loop, topic = ready.get()

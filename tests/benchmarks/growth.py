@@ -213,7 +213,8 @@ class Outcome:
 
 def measure(sections: Sequence[Section], directory: str | None, *, is_quick: bool) -> Outcome:
     """Run the sections, each on a new store."""
-    outcome, cost = Outcome(), partial(cpu_seconds, seconds=0 if is_quick else 0.3)
+    outcome = Outcome()
+    cost = partial(cpu_seconds, seconds=0 if is_quick else 0.3)
     for things, count, run in sections:
         sizes = [(1 if is_quick else count) * factor for factor in FACTORS]
         title = f"{sizes[0]:,} to {sizes[-1]:,} {things}"
@@ -247,7 +248,8 @@ MARKERS: Final = (
 def plot(outcome: Outcome) -> str:
     """Return an SVG image with a line for each operation, and its three costs on a logarithmic axis."""
     costs = [cost for row in outcome.rows.values() for cost in row]
-    low, high = math.floor(math.log10(min(costs))), math.floor(math.log10(max(costs))) + 1
+    low = math.floor(math.log10(min(costs)))
+    high = math.floor(math.log10(max(costs))) + 1
     height = TOP + LINE * (len(outcome.rows) + 1.5 * len({title for title, _ in outcome.rows}) + 1.5)
 
     def x_of(cost: float) -> float:
@@ -262,7 +264,8 @@ def plot(outcome: Outcome) -> str:
         parts += [f'<circle cx="{x}" cy="18" {marker}/>', text(x + 12, 18, f"size x{factor}")]
     parts.append(text(WIDTH - 10, TOP, "x100 / x1", 'text-anchor="end" font-weight="bold"'))
     for power in range(low, high + 1):
-        x, label = x_of(10**power), f"{10**power:g} µs" if power < 3 else f"{10 ** (power - 3):,} ms"
+        x = x_of(10**power)
+        label = f"{10**power:g} µs" if power < 3 else f"{10 ** (power - 3):,} ms"
         parts.append(f'<path d="M{x} {TOP - 6}V{height - 26}" stroke="#d5dae0"/>')
         parts += [text(x, y, label, 'text-anchor="middle"') for y in (TOP - 18, height - 14)]
     y: float = TOP - LINE * 1.5
@@ -270,7 +273,8 @@ def plot(outcome: Outcome) -> str:
         y += LINE * 1.5
         parts.append(text(10, y, title, 'font-weight="bold"'))
         for key in keys:
-            y, row = y + LINE, outcome.rows[key]
+            y = y + LINE
+            row = outcome.rows[key]
             parts += [text(20, y, key[1]), f'<path d="M{LEFT} {y}H{RIGHT}" stroke="#eef0f3"/>']
             parts += [
                 f'<circle cx="{x_of(cost)}" cy="{y}" {marker}/>' for cost, marker in zip(row, MARKERS, strict=True)

@@ -72,9 +72,11 @@ SHAPES = [*_NATIVE, *(variant._replace(is_native=False) for variant in _NATIVE)]
 
 @functools.cache
 def batch_of(shape: Shape) -> envelope.SealedBatch:
-    count, headers = shape.records, (("x" * shape.name_bytes, b""),) * shape.headers
+    count = shape.records
+    headers = (("x" * shape.name_bytes, b""),) * shape.headers
     encode: Any = native.encode if shape.is_native else v2_batches.encode
-    values, keys = [bytes(shape.value_bytes)] * count, [b"k"] * count
+    values = [bytes(shape.value_bytes)] * count
+    keys = [b"k"] * count
     sealed: envelope.SealedBatch = encode(
         values, keys=keys, headers=[headers] * count, base_timestamp=NOW_MS, codec=ZSTD
     )
@@ -114,7 +116,9 @@ class Target:
     def measure(self, work: Callable[[], Any]) -> Any:
         """Run a request while another client appends every 10 ms. The CPU time includes those appends."""
         Path(f"/proc/{self._pid}/clear_refs").write_text("5")  # resets the peak
-        cpu_ms, memory_mb, delays = self._cpu_ms(), self._peak_mb(), [0.0]
+        cpu_ms = self._cpu_ms()
+        memory_mb = self._peak_mb()
+        delays = [0.0]
         with ThreadPoolExecutor(1) as pool:
             done = pool.submit(work)
             while not done.done():
@@ -124,7 +128,8 @@ class Target:
         return done.result()
 
     def _append(self) -> float:
-        request, before = produce_request("other", sent(b"tea")), self._cpu_ms()
+        request = produce_request("other", sent(b"tea"))
+        before = self._cpu_ms()
         assert not self._other.call(produce.PRODUCE, request, 8).responses[0].partition_responses[0].error_code
         return self._cpu_ms() - before
 

@@ -66,10 +66,12 @@ directory, durable = Path(__file__).parent, {durable}
 def workers(queue: type[Queue], directory: Path, *, durable: bool) -> Iterator[Callable[[int], None]]:
     """Run the worker command. Yields a function that waits until a total number of jobs have started."""
     (directory / "app.py").write_text(APP.format(durable=durable, source=queue.source))
-    starts, log = directory / STARTS, directory / "workers.log"
+    starts = directory / STARTS
+    log = directory / "workers.log"
     starts.touch()
     with log.open("wb") as out:
-        command, env = [sys.executable, "-m", *queue.command.split()], os.environ | {"PYTHONPATH": str(PROJECT)}
+        command = [sys.executable, "-m", *queue.command.split()]
+        env = os.environ | {"PYTHONPATH": str(PROJECT)}
         processes = [
             subprocess.Popen(command, cwd=directory, env=env, stdout=out, stderr=out, start_new_session=True)
             for _ in range(queue.commands)
@@ -107,7 +109,8 @@ def start_times(starts: Iterable[Sequence[int]], count: int) -> list[int]:
 
 def measure(queue: type[Queue], directory: Path, backlog: int, samples: int, *, durable: bool) -> Sequence[float]:
     """Return a measurement for each of `ROWS`."""
-    now, first_sample = time.monotonic_ns, WORKERS + backlog
+    now = time.monotonic_ns
+    first_sample = WORKERS + backlog
     with (
         queue.running(directory, durable=durable),
         queue.opened(directory, durable=durable) as client,

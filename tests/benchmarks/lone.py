@@ -29,7 +29,8 @@ System = Callable[[Path, bool], AbstractContextManager[Measure]]
 
 
 def timed(operation: Callable[[], object], count: int) -> tuple[float, float]:
-    cpu, wall = time.process_time_ns(), time.monotonic_ns()
+    cpu = time.process_time_ns()
+    wall = time.monotonic_ns()
     for _ in range(count):
         operation()
     return (time.process_time_ns() - cpu) / count, (time.monotonic_ns() - wall) / count
@@ -66,7 +67,9 @@ def huey_job(directory: Path, durable: bool) -> Iterator[Measure]:
 @contextlib.contextmanager
 def our_transaction(kind: str, directory: Path, durable: bool) -> Iterator[Measure]:
     with connect(directory, durable) as store, contextlib.ExitStack() as stack:
-        orders, outbox, group = store.topic("orders", key_index=kind == "get"), store.topic("outbox"), None
+        orders = store.topic("orders", key_index=kind == "get")
+        outbox = store.topic("outbox")
+        group = None
         if kind == "offsets":
             store.topic("inbox").append_many([b""] * 100_000)
             group = stack.enter_context(store.consumer_group("copier", "inbox", enable_auto_commit=False))
@@ -142,12 +145,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--count", type=int, default=50, metavar="N", help="in each round; default: %(default)s")
     parser.add_argument("--only", default="", metavar="TEXT", help="measure the rows whose names contain this")
     parser.add_argument("--directory", default="/var/tmp", metavar="PATH", help="for stores; default: %(default)s")
-    options, outcome = parser.parse_args(arguments), Outcome()
+    options = parser.parse_args(arguments)
+    outcome = Outcome()
     for (level, durable), (name, systems) in itertools.product(jobs.LEVELS.items(), ROWS.items()):
         if options.only not in (title := f"{level} {name}"):
             continue
         with contextlib.ExitStack() as stack:
-            enter, place = stack.enter_context, partial(tempfile.TemporaryDirectory, dir=options.directory)
+            enter = stack.enter_context
+            place = partial(tempfile.TemporaryDirectory, dir=options.directory)
             ours, peer = (enter(system(Path(enter(place())).resolve(), durable)) for system in systems)
             outcome.rows[title] = [(*ours(options.count), *peer(options.count)) for _ in range(options.rounds)]
     report.show(outcome)

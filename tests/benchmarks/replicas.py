@@ -68,7 +68,8 @@ def hosts(directory: Path) -> Commands:
 
 def alone(directory: Path) -> Commands:
     """A server with the same durability as a host."""
-    path, port = directory / "store", reserve_port()
+    path = directory / "store"
+    port = reserve_port()
     kafkalite.connect(path, durability="commit").close()
     return {port: (sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port))}
 

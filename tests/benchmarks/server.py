@@ -175,7 +175,8 @@ def cpu_seconds(broker: Broker) -> float:
 
 
 def new_topic(broker: Broker, settings: Mapping[str, str]) -> str:
-    topic, admin = f"benchmark-{uuid.uuid4().hex}", AdminClient({"bootstrap.servers": broker.bootstrap})
+    topic = f"benchmark-{uuid.uuid4().hex}"
+    admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     admin.create_topics([NewTopic(topic, 1, 1, config=dict(settings))])[topic].result(PATIENCE_S)
     return topic
 
@@ -236,7 +237,8 @@ def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[st
 def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float]]:
     """Run both brokers at one level of durability, and return the medians of their rounds."""
     with tempfile.TemporaryDirectory() as directory:
-        home, port = Path(directory), reserve_port()
+        home = Path(directory)
+        port = reserve_port()
         kafkalite.connect(home / "shop.klite", durability=LEVELS[level]).close()
         serve = [sys.executable, "-m", "kafkalite", "serve", str(home / "shop.klite"), "--port", str(port)]
         with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1, version=KAFKA) as kafka:

@@ -109,7 +109,8 @@ def timed(runs: dict[str, Callable[[], list[Any]]]) -> dict[str, tuple[float, fl
     best = dict.fromkeys(runs, (math.inf, math.inf))
     for _ in range(ROUNDS):
         for program, run in runs.items():
-            start, used = time.perf_counter(), time.process_time()
+            start = time.perf_counter()
+            used = time.process_time()
             run()
             wall, cpu = best[program]
             best[program] = min(wall, time.perf_counter() - start), min(cpu, time.process_time() - used)

@@ -76,7 +76,8 @@ def draw(panel: Panel, found: dict[str, str]) -> Iterator[str]:
         f'<tspan font-weight="normal" font-size="11" fill="#616e7c">({direction} is better)</tspan></text>'
     )
     for number, (name, value) in enumerate(values.items()):
-        y, width = 36 + LINE * number, round(BARS * value / max(values.values()), 1)
+        y = 36 + LINE * number
+        width = round(BARS * value / max(values.values()), 1)
         color = "#2f7ed8" if name == OWN else "#b6bfc9"
         yield f'<text x="{LABELS - 6}" y="{y + 12}" text-anchor="end">{escape(name)}</text>'
         yield f'<rect x="{LABELS}" y="{y}" width="{width}" height="16" fill="{color}"/>'
@@ -85,7 +86,8 @@ def draw(panel: Panel, found: dict[str, str]) -> Iterator[str]:
 
 def chart(page: str) -> str:
     """Return an SVG image with the panels in two columns."""
-    width, height = 2 * PANEL_WIDTH, PANEL_HEIGHT * ((len(PANELS) + 1) // 2)
+    width = 2 * PANEL_WIDTH
+    height = PANEL_HEIGHT * ((len(PANELS) + 1) // 2)
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '

@@ -68,7 +68,8 @@ def replay(path: Path, records: Records, years: int, *, backlog: bool, remote: b
         store.sql(QUERY)
         location = f"kafka://{stack.enter_context(kafkalite.serve(store, port=0)).bootstrap}" if remote else str(path)
         runner = stack.enter_context(Child([sys.executable, "-m", "kafkalite", "sql", location, "--run"]))
-        progress, measured_years = _progress(store, runner), []
+        progress = _progress(store, runner)
+        measured_years = []
         for year in range(years):
             if year >= written:
                 append(year)
@@ -85,7 +86,8 @@ def _progress(store: kafkalite.Store, runner: Child) -> Iterator[tuple[int, int]
     """Yield the number of records read, and the largest size of the state since the last item."""
     definition = Catalog(store).queries["hourly"]
     keys: set[bytes | None] = set()
-    position, changed_at = 0, time.monotonic()
+    position = 0
+    changed_at = time.monotonic()
     while True:
         time.sleep(POLL_SECONDS)
         assert runner.is_running(), runner.complaints
@@ -93,7 +95,8 @@ def _progress(store: kafkalite.Store, runner: Child) -> Iterator[tuple[int, int]
         read = sum(partition.committed or 0 for partition in committed_offsets(store, definition))
         peak = 0
         for record in store.topic(definition.state_topic).read(start={0: position}) if read else ():
-            position, changed_at = record.offset + 1, time.monotonic()
+            position = record.offset + 1
+            changed_at = time.monotonic()
             if record.key == CHECKPOINT:  # the last record of a commit
                 peak = max(peak, len(keys))
             elif record.value is None:
@@ -123,4 +126,6 @@ def _check(store: kafkalite.Store, records: Records, years: int) -> None:
     rows = store.sql("SELECT epoch_ms(window_start), origin, n, miles, mean, worst FROM hourly ORDER BY 1, 2")
     assert list(map(tuple, rows)) == closed
     (query,) = store.sql("SHOW QUERIES")
-    assert (query["read"], query["written"], query["late"]) == (years * len(records.values), len(closed), 0)
+    assert query["read"] == years * len(records.values)
+    assert query["written"] == len(closed)
+    assert query["late"] == 0

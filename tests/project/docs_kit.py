@@ -28,7 +28,10 @@ class Block:
 def blocks(page: str) -> Iterator[Block]:
     for fence in FENCE.finditer(page):
         before = page[: fence.start()].rstrip()
-        margin, language, title, text = fence[1], fence[2], fence[3] or "", fence[4]
+        margin = fence[1]
+        language = fence[2]
+        title = fence[3] or ""
+        text = fence[4]
         text = "".join(line.removeprefix(margin) for line in text.splitlines(keepends=True))
         line = page[: fence.start()].count("\n") + 2
         yield Block(language, title, text, line, before.endswith(NO_RUN), before.endswith(OUTPUT))

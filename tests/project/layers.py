@@ -469,7 +469,8 @@ class _Checker:
         if name not in self.paths and "." not in name:  # from kafkalite import Store
             target = PACKAGE
             rest = name
-        package, other = package_of(module), package_of(target)
+        package = package_of(module)
+        other = package_of(target)
         if package == other:
             if target != module and (is_loaded or package not in MUTUAL_TYPES):  # a C module counts as its package
                 self.imports[module].add(target)

@@ -861,7 +861,8 @@ counterpart for parameters, results and errors. Records and serdes are imported 
 """
     ]
     for name in sorted(aio.__all__, key=lambda name: (name != "connect", name != "Store", name)):
-        value, blocking = getattr(aio, name), getattr(kafkalite, name, None)
+        value = getattr(aio, name)
+        blocking = getattr(kafkalite, name, None)
         parts.append(f"## kafkalite.aio.{name}\n")
         if inspect.isfunction(value):
             parts.append(_async_entry(_definition(value), value, f"kafkalite.{name}"))
@@ -878,7 +879,8 @@ counterpart for parameters, results and errors. Records and serdes are imported 
 def _async_entry(node: Any, value: Any, counterpart: str | None) -> str:
     """Return a signature with a summary and a link, or with the full docstring if there is no blocking counterpart."""
     if isinstance(value, property):
-        signature, value = f"{node.name}: {_unquoted(node.returns)}", value.fget
+        signature = f"{node.name}: {_unquoted(node.returns)}"
+        value = value.fget
     else:
         is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
         signature = ("async " if is_async else "") + _signature(node.name, node)
@@ -942,7 +944,8 @@ def _fullest_overload(found: Sequence[Any]) -> Any:
         return found[-1]
     if any(argument.arg == "transactional" for argument in found[-1].args.kwonlyargs):
         return found[-1]  # Each overload of a pool's method allows only one value of this option.
-    node, implemented = max(overloads, key=count), found[-1].args
+    node = max(overloads, key=count)
+    implemented = found[-1].args
     if node.args.kwarg and node.args.kwarg.arg != getattr(implemented.kwarg, "arg", None):  # from `api.options`
         typed = len(node.args.kwonlyargs)
         node.args.kwonlyargs += implemented.kwonlyargs[typed:]
@@ -985,7 +988,9 @@ def _unquoted(annotation: ast.expr) -> str:
 
 
 def _one_per_line(inside: str) -> str:
-    depth, lines, begin = 0, [], 0
+    depth = 0
+    lines = []
+    begin = 0
     for place, letter in enumerate(inside):
         depth += (letter in "([{") - (letter in ")]}")
         if letter == "," and depth == 0:
@@ -1004,7 +1009,8 @@ def _docstring(value: Any) -> str:
 
 
 def _section(match: re.Match[str]) -> str:
-    title, body = match[1], textwrap.dedent(match[2])
+    title = match[1]
+    body = textwrap.dedent(match[2])
     if title not in LISTS:
         return f"**{title}:** {' '.join(body.split())}\n\n"
     items = "".join(f"- `{name}`: {text}\n" for name, text in entries(body).items())

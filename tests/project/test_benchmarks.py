@@ -14,7 +14,8 @@ from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, la
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
 
 PAGE = Path(__file__).parents[2] / "docs" / "benchmarks.md"
-RATE, COST = Row("rate", "1/s", is_cost=False), Row("cost", "µs")
+RATE = Row("rate", "1/s", is_cost=False)
+COST = Row("cost", "µs")
 
 
 @pytest.fixture
@@ -73,7 +74,8 @@ def test_growth_is_measured_and_plotted(section: str, tmp_path: Path) -> None:
 
 
 def test_the_event_store_is_compared_with_sqlite(tmp_path: Path) -> None:
-    page, stores = tmp_path / PAGE.name, tmp_path / "stores"
+    page = tmp_path / PAGE.name
+    stores = tmp_path / "stores"
     page.write_bytes(PAGE.read_bytes())
     stores.mkdir()
     assert events.main(["--events", "1000", "--markdown", str(page), "--directory", str(stores)]) == 0
@@ -119,7 +121,8 @@ def test_a_key_whose_calls_are_not_in_sequence_fails_the_benchmark(events: list[
 
 
 def test_the_chart_and_the_readme_agree_with_the_page(tmp_path: Path) -> None:
-    image, readme = tmp_path / "chart.svg", tmp_path / "README.md"
+    image = tmp_path / "chart.svg"
+    readme = tmp_path / "README.md"
     readme.write_text(f"before\n{summary.MARK}\nold\n{report.END}\nafter\n")
     summary.main(PAGE, image, readme)
     assert image.read_text("utf-8") == summary.CHART.read_text("utf-8")

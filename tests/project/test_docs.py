@@ -214,7 +214,8 @@ def test_the_readme_shows_python() -> None:
 
 def test_the_first_two_commands_of_the_readme_are_one_line_each() -> None:
     demo, tests, *_ = shell_commands((ROOT / "README.md").read_text())
-    assert (demo, tests) == ([f"{RUN_BY_THE_GATE} demo"], [f"{RUN_BY_THE_GATE} test"])
+    assert demo == [f"{RUN_BY_THE_GATE} demo"]
+    assert tests == [f"{RUN_BY_THE_GATE} test"]
 
 
 def test_ci_runs_the_commands_of_the_readme() -> None:
@@ -275,7 +276,8 @@ def test_canary_a_block_that_fails_names_the_line_of_its_page(monkeypatch: pytes
     page = "# A page\n\n```python\nx = 1\n```\n\nand\n\n```python\nassert x == 1\nassert x == 2\n```\n"
     with pytest.raises(AssertionError) as raised:
         play(page, "page.md", monkeypatch)
-    assert (raised.traceback[-1].path, raised.traceback[-1].lineno + 1) == ("page.md", 11)
+    assert raised.traceback[-1].path == "page.md"
+    assert raised.traceback[-1].lineno + 1 == 11
 
 
 def test_canary_a_block_is_left_out_only_where_the_page_says_so(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -76,7 +76,8 @@ def is_python(text: str) -> bool:
 def examples_in(paths: Iterable[Path]) -> dict[str, list[Block]]:
     by_page = {}
     for path in paths:
-        name, text = path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8")
+        name = path.relative_to(ROOT).as_posix()
+        text = path.read_text(encoding="utf-8")
         examples = page_examples(text) if path.suffix == ".md" else list(docstring_examples(text))
         if examples and name not in NOT_EXAMPLES:
             by_page[name] = examples

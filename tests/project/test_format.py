@@ -50,7 +50,8 @@ def fixed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine that is the same everywhere: clock, random bytes, boot, and inodes numbered as they are met."""
     seen: dict[tuple[int, int], int] = {}
     numbers = random.Random(1)
-    identity, path_identity = disk.identity, disk.path_identity
+    identity = disk.identity
+    path_identity = disk.path_identity
 
     def known(found: tuple[int, int] | None) -> tuple[int, int] | None:
         return found and (0x801, seen.setdefault(found, 0x1001 + len(seen)))
@@ -317,7 +318,8 @@ def test_rolls(path: Path) -> None:
 
 def test_removed_segments(path: Path) -> None:
     with kafkalite.connect(path, segment_bytes=512 * 1024) as store:
-        topic, kept = store.topic("long", partitions=2), store.topic("kept")
+        topic = store.topic("long", partitions=2)
+        kept = store.topic("kept")
         for life in range(3):
             for number in range(30):
                 topic.append_many([bytes([number]) * 20_000] * 4, partition=number % 2)
@@ -331,11 +333,9 @@ def test_removed_segments(path: Path) -> None:
 
 def test_compacted_and_moved_batches(path: Path) -> None:
     with kafkalite.connect(path, segment_bytes=512 * 1024) as store:
-        kept, busy, topic = (
-            store.topic("kept"),
-            store.topic("busy"),
-            store.topic("keyed", cleanup_policy="compact", min_cleanable_dirty_ratio=0),
-        )
+        kept = store.topic("kept")
+        busy = store.topic("busy")
+        topic = store.topic("keyed", cleanup_policy="compact", min_cleanable_dirty_ratio=0)
         for life in range(3):
             kept.append_many([b"%d" % life, b""])
             for number in range(40):
@@ -361,7 +361,8 @@ def test_a_store_in_use_and_one_without_topics(path: Path) -> None:
 
 @pytest.mark.parametrize("interrupted", [False, True])
 def test_a_copied_single_file(tmp_path: Path, interrupted: bool) -> None:
-    original, copy = tmp_path / "a.klite", tmp_path / "b.klite"
+    original = tmp_path / "a.klite"
+    copy = tmp_path / "b.klite"
     with kafkalite.connect(original) as store:
         fill(store, 50)
         expected = contents(store)

@@ -165,7 +165,8 @@ def test_it_installs_and_runs_on_free_threaded_python(dist: Path, tmp_path: Path
 
 def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -> None:
     example, output, *_ = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
-    assert (example.language, output.is_output) == ("python", True)
+    assert example.language == "python"
+    assert output.is_output is True
     (tmp_path / example.title).write_text(example.text, encoding="utf-8")
     assert run(clean_python, example.title, cwd=tmp_path) == output.text
 
@@ -212,7 +213,8 @@ def workflow_step(name: str) -> str:
 
 
 def test_a_release_stops_unless_its_tag_matches_the_version() -> None:
-    command, version = ["bash", "-ec", workflow_step("The tag matches")], kafkalite.__version__
+    command = ["bash", "-ec", workflow_step("The tag matches")]
+    version = kafkalite.__version__
     for tag, status in ((f"v{version}", 0), (f"v{version}1", 1), ("v0.0.0", 1)):
         done = subprocess.run(command, cwd=ROOT, env=os.environ | {"GITHUB_REF_NAME": tag}, check=False)
         assert done.returncode == status

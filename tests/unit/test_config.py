@@ -35,9 +35,11 @@ def test_given_settings_override_the_defaults() -> None:
 
 
 def test_resolving_does_not_change_the_callers_mappings() -> None:
-    settings, dotted = {"linger_ms": 1}, {"batch.size": 7}
+    settings = {"linger_ms": 1}
+    dotted = {"batch.size": 7}
     resolved("producer", settings, dotted)
-    assert (settings, dotted) == ({"linger_ms": 1}, {"batch.size": 7})
+    assert settings == {"linger_ms": 1}
+    assert dotted == {"batch.size": 7}
 
 
 def test_both_forms_name_the_same_setting() -> None:
@@ -141,7 +143,8 @@ def test_a_number_out_of_range_is_named_with_the_range(scope: Scope, name: str, 
 @for_each(row for row in ROWS if row.type in (int, float))
 def test_range_bounds_are_inclusive(row: config.Setting) -> None:
     least, greatest = row.valid
-    assert (row.check(least), row.check(greatest)) == (least, greatest)
+    assert row.check(least) == least
+    assert row.check(greatest) == greatest
     for beyond in (least - 1, greatest + 1):
         with pytest.raises(ConfigError, match="out of range"):
             row.check(beyond)
@@ -233,9 +236,11 @@ def test_typed_settings_match_the_settings_table(scope: Scope, typed: type, apar
         if hint in (int, float, bool, str):
             assert row.type is hint
         elif hint == bool | Sequence[str]:
-            assert (row.type, row.is_list) == (bool | list, True)
+            assert row.type == bool | list
+            assert row.is_list is True
         elif hint == str | None:
-            assert (row.type, row.default) == (hint, None)
+            assert row.type == hint
+            assert row.default is None
         else:
             assert hint == Literal[get_args(hint)]
             assert set(get_args(hint)) <= set(row.valid)

@@ -204,7 +204,8 @@ def test_error_can_be_pickled(error: type[KafkaliteError]) -> None:
 
 def test_error_attributes_survive_pickling() -> None:
     conflict = pickle.loads(pickle.dumps(errors.OffsetConflictError("conflict", expected=3, actual=5)))
-    assert (conflict.expected, conflict.actual) == (3, 5)
+    assert conflict.expected == 3
+    assert conflict.actual == 5
     undecodable = pickle.loads(pickle.dumps(errors.DeserializationError("undecodable", ("raw", 1))))
     assert undecodable.record == ("raw", 1)
     failures = (("record", errors.RecordTooLargeError("too large")),)

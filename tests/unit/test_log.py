@@ -32,7 +32,9 @@ class Time:
 
 class Timer:
     def __init__(self, time: Time, seconds: float, call: Callable[[], None]) -> None:
-        self.time, self.due, self.call = time, time.now + seconds, call
+        self.time = time
+        self.due = time.now + seconds
+        self.call = call
 
     def start(self) -> None:
         self.time.timers.append(self)
@@ -54,7 +56,8 @@ def time(monkeypatch: pytest.MonkeyPatch) -> Iterator[Time]:
 
 
 def test_an_outage_of_a_day(time: Time, caplog: pytest.LogCaptureFixture) -> None:
-    outage, minutes = Outage("a task"), list[int]()
+    outage = Outage("a task")
+    minutes = list[int]()
     for second in range(0, DAY, 10):
         with outage:
             raise StoreBusyError(f"busy for {second} s")

@@ -45,7 +45,8 @@ def test_scrape_reports_the_stores_contents(registry: CollectorRegistry) -> None
     def value(name: str, **labels: str) -> float | None:
         return registry.get_sample_value(name, labels)
 
-    first, second = {"topic": "orders", "partition": "0"}, {"topic": "orders", "partition": "1"}
+    first = {"topic": "orders", "partition": "0"}
+    second = {"topic": "orders", "partition": "1"}
     assert value("kafka_topic_partitions", topic="orders") == 2
     assert value("kafka_topic_partition_current_offset", **first) == 2
     assert value("kafka_topic_partition_oldest_offset", **first) == 0

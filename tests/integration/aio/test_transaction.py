@@ -29,7 +29,8 @@ asyncio.run(main())
 
 async def _booked(store: aio.Store, producer: aio.Producer) -> list[int]:
     """Book ten times each remaining value exactly once, and return those values."""
-    source, target = await store.topic("source", value=int), await store.topic("target", value=int)
+    source = await store.topic("source", value=int)
+    target = await store.topic("target", value=int)
     seen: list[int] = []
     async with store.consumer_group("g", [source], enable_auto_commit=False) as group:
         async for record in group.records(until="end"):
@@ -42,7 +43,8 @@ async def _booked(store: aio.Store, producer: aio.Producer) -> list[int]:
 @in_loop
 async def test_killed_process_duplicates_and_loses_nothing(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
-        source, target = await store.topic("source", value=int), await store.topic("target", value=int)
+        source = await store.topic("source", value=int)
+        target = await store.topic("target", value=int)
         await source.append_many(range(10))
         with procs.python(WORKER, path) as worker:
             worker.wait_for("has sent 7")

@@ -218,7 +218,8 @@ def in_fork(work: Callable[[], object]) -> str:
 def test_in_a_forked_child_topics_work_and_iterators_and_deliveries_do_not(store: Store) -> None:
     topic = store.topic("t")
     topic.append_many([b"1"])
-    records, batches = topic.read(until=None), topic.batches(until=None)
+    records = topic.read(until=None)
+    batches = topic.batches(until=None)
     next(records), next(batches)
     topic.append_many([b"2"])  # not earlier: an iterator decodes consecutive small batches at once
     producer = store.producer(linger_ms=3_600_000)

@@ -115,7 +115,8 @@ def interrupted(store: Store, code: str, *, finish: bool = True) -> None:
 
 def wait_until_asleep(child: Child) -> None:
     """Return when the child has slept for a while: it blocks."""
-    asleep, end = 0, time.monotonic() + PROMPT
+    asleep = 0
+    end = time.monotonic() + PROMPT
     while asleep < 5 and time.monotonic() < end:
         asleep = asleep + 1 if disk.process_state(child.pid) != "gone" and _sleeps(child.pid) else 0
         time.sleep(0.02)

@@ -14,9 +14,11 @@ OpenStore = Callable[..., Store]
 
 
 def test_altered_settings_hold_for_all_handles_and_processes(store: Store) -> None:
-    topic, other = store.topic("t", retention_ms=5), store.topic("t")
+    topic = store.topic("t", retention_ms=5)
+    other = store.topic("t")
     topic.alter(retention_ms=9, config={"max.message.bytes": 3})
-    assert (other.settings["retention_ms"], other.settings["max_message_bytes"]) == (9, 3)
+    assert other.settings["retention_ms"] == 9
+    assert other.settings["max_message_bytes"] == 3
     with store.producer() as producer:
         for use in (lambda: other.append(b"four"), lambda: producer.send(other, b"four").result()):
             with pytest.raises(RecordTooLargeError):

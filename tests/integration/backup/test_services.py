@@ -41,7 +41,8 @@ def use_endpoint(monkeypatch: pytest.MonkeyPatch, port: int) -> None:
 @pytest.mark.needs("signals")
 @pytest.mark.parametrize("name", ["backup", "serve"])
 def test_a_service_uploads_until_sigterm(name: str, tmp_path: Path) -> None:
-    url, path = (tmp_path / "bucket").as_uri(), tmp_path / "shop.klite"
+    url = (tmp_path / "bucket").as_uri()
+    path = tmp_path / "shop.klite"
     options = [url, "--follow", "--interval", "1h"]
     if name == "serve":
         options = ["--port", "0", "--backup", url, "--backup-interval", "1h"]
@@ -56,7 +57,8 @@ def test_a_service_uploads_until_sigterm(name: str, tmp_path: Path) -> None:
 @pytest.mark.needs("signals")
 @pytest.mark.parametrize("name", ["backup", "serve"])
 def test_a_failed_last_upload_is_an_error(tmp_path: Path, name: str) -> None:
-    bucket, path = tmp_path / "bucket", tmp_path / "shop.klite"
+    bucket = tmp_path / "bucket"
+    path = tmp_path / "shop.klite"
     options = [bucket.as_uri(), "--follow", "--interval", "1h"]
     if name == "serve":
         options = ["--port", "0", "--backup", bucket.as_uri(), "--backup-interval", "1h"]
@@ -71,7 +73,8 @@ def test_a_failed_last_upload_is_an_error(tmp_path: Path, name: str) -> None:
 
 
 def test_the_loser_of_a_race_exits_with_an_error(tmp_path: Path) -> None:
-    url, path = (tmp_path / "bucket").as_uri(), tmp_path / "shop.klite"
+    url = (tmp_path / "bucket").as_uri()
+    path = tmp_path / "shop.klite"
     with kafkalite.connect(path) as store, command("backup", path, url, "--follow", "--interval", "20ms") as child:
         until(lambda: store.admin.stats().backup_lag_bytes == 0)
         with kafkalite.connect(restore(url, tmp_path / "new.klite").path) as new:
@@ -127,7 +130,8 @@ def test_a_silent_bucket_delays_no_append_and_fills_no_disk(tmp_path: Path, monk
         kafkalite.connect(tmp_path / "shop", segment_bytes=1 << 19) as store,
     ):
         use_endpoint(monkeypatch, silent.getsockname()[1])
-        uploader, orders = Uploader(store, "s3://b/shop"), store.topic("orders", compression_type="uncompressed")
+        uploader = Uploader(store, "s3://b/shop")
+        orders = store.topic("orders", compression_type="uncompressed")
 
         def upload() -> None:
             with pytest.raises(BackupError) as caught:
@@ -167,7 +171,8 @@ def test_an_uploader_starts_while_the_bucket_is_down(
 @pytest.mark.full
 @pytest.mark.needs("etcd")
 def test_each_leader_continues_the_backup(tmp_path: Path) -> None:
-    url, values = (tmp_path / "bucket").as_uri(), []
+    url = (tmp_path / "bucket").as_uri()
+    values = []
 
     def lag(name: str) -> int | None:
         with kafkalite.connect(tmp_path / name, create=False, read_only=True) as store:

@@ -33,7 +33,9 @@ def without(module: str) -> subprocess.CompletedProcess[str]:
 def test_module_runs_as_the_command_does() -> None:
     done = python("-m", "kafkalite", "--version")
     expected = f"kafkalite {kafkalite.__version__} ({accelerator.description})\n"
-    assert (done.returncode, done.stdout, done.stderr) == (0, expected, "")
+    assert done.returncode == 0
+    assert done.stdout == expected
+    assert done.stderr == ""
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,8 @@ def many(path: Path) -> Path:
 @pytest.mark.parametrize("subcommand", ["consume -s $S t", "consume -s $S t --json", "log dump $S --records"])
 def test_a_closed_pipe_exits_quietly_with_141(many: Path, subcommand: str) -> None:
     done = shell(f"kafkalite {subcommand} | head -1; exit ${{PIPESTATUS[0]}}", many)
-    assert (done.returncode, done.stderr) == (141, b"")
+    assert done.returncode == 141
+    assert done.stderr == b""
     assert done.stdout.count(b"\n") == 1
 
 
@@ -56,7 +57,9 @@ def test_full_disk_under_the_output_is_an_error(many: Path) -> None:
 
 def test_produce_and_consume_are_a_pipe(path: Path) -> None:
     done = shell("seq 1 3000 | kafkalite produce -s $S t --create -q && kafkalite consume -s $S t | tail -1", path)
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"3000\n", b"")
+    assert done.returncode == 0
+    assert done.stdout == b"3000\n"
+    assert done.stderr == b""
 
 
 def test_follower_gets_what_another_process_produces(orders: Path) -> None:
@@ -65,7 +68,9 @@ def test_follower_gets_what_another_process_produces(orders: Path) -> None:
         echo later | kafkalite produce -s $S orders -q; wait $follower && sort $S.out
     """
     done = shell(script, orders)
-    assert (done.returncode, done.stdout.split(), done.stderr) == (0, [b"a", b"b", b"c", b"d", b"e", b"later"], b"")
+    assert done.returncode == 0
+    assert done.stdout.split() == [b"a", b"b", b"c", b"d", b"e", b"later"]
+    assert done.stderr == b""
 
 
 def test_terminal_gets_a_table_in_color_within_its_width(many: Path) -> None:
@@ -111,7 +116,8 @@ def test_interactive_produce_shows_how_to_finish(orders: Path) -> None:
     status, shown = in_terminal(
         "produce", orders, "orders", type_in=b"typed\n\x04", when=lambda said: b"Ctrl-D" in said
     )
-    assert (status, b"1 record (5 B) to orders" in shown) == (0, True)
+    assert status == 0
+    assert b"1 record (5 B) to orders" in shown
 
 
 def test_ctrl_c_while_typing_keeps_what_was_typed(orders: Path) -> None:
@@ -174,7 +180,9 @@ def test_store_that_may_only_be_read_is_shown_and_not_written(orders: Path, open
         )  # fmt: skip
 
     read = as_nobody("consume", "-s", store, "orders", "-n", 1)
-    assert (read.returncode, read.stdout, read.stderr) == (0, "a\n", "")
+    assert read.returncode == 0
+    assert read.stdout == "a\n"
+    assert read.stderr == ""
     assert as_nobody("info", store).returncode == 0
     written = as_nobody("produce", "-s", store, "orders")
     assert written.returncode == 1

@@ -134,7 +134,8 @@ def cells(work: str) -> list[object]:
 def test_produce(client: str, write: Write, codecs_of: Callable[[str], list[str]]) -> None:
     for codec in codecs_of(client):
         written = write(client, codec)
-        assert (written.found, written.codec) == (written.given, codec)
+        assert written.found == written.given
+        assert written.codec == codec
 
 
 @pytest.mark.parametrize("client", cells("consume"))
@@ -159,7 +160,8 @@ def test_consume(
         member.wait()
         assert sorted(member.lines) == sorted(values)
     (group,) = [group for group in store.admin.groups() if group.group_id == client]
-    assert (group.state, backlog(group)) == ("Empty", 0)
+    assert group.state == "Empty"
+    assert backlog(group) == 0
 
 
 @pytest.mark.full
@@ -206,7 +208,8 @@ def test_join(client: str, tools: Tools, store: kafkalite.Store, server: Server)
     """A client and an embedded member share a topic, and the client takes over when the member leaves."""
     name = f"join-{list(CLIENTS).index(client)}"
     topic = store.topic(name, partitions=PARTITIONS, value=str)
-    sent, own = list[str](), list[str]()
+    sent = list[str]()
+    own = list[str]()
 
     def send() -> None:
         sent.append(f"value {len(sent)}")

@@ -121,11 +121,13 @@ def test_members_that_come_and_go_read_each_record_once(group: Group, seed: int)
 
 @pytest.mark.full
 def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
-    chance, port = random.Random(seed), reserve_port()
+    chance = random.Random(seed)
+    port = reserve_port()
     settings = ["-c", "group.consumer.heartbeat.interval.ms=100", "-c", "group.consumer.session.timeout.ms=3000"]
     command = [sys.executable, "-m", "kafkalite", "serve", str(tmp_path / "s.klite"), "--port", str(port), *settings]
     with kafkalite.connect(tmp_path / "s.klite") as store:
-        group, server = Group(store, f"127.0.0.1:{port}"), Child(command)
+        group = Group(store, f"127.0.0.1:{port}")
+        server = Child(command)
         try:
             running = [group.start(kind) for kind in ("client", "client", "embedded", "embedded")]
             for _ in range(CHANGES):

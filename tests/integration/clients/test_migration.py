@@ -74,7 +74,8 @@ class Group:
 
     def settle(self, kind: str) -> None:
         """Wait until the group has this type, and each member and each partition has had a new record."""
-        first, running = len(self._sent), {self._members.index(child) for child in self.running}
+        first = len(self._sent)
+        running = {self._members.index(child) for child in self.running}
 
         def is_settled() -> bool:
             new = [event for event in self._events() if event[1] == "read" and int(event[4][0]) >= first]

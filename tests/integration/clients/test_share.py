@@ -87,7 +87,8 @@ def test_each_record_is_handled_though_a_worker_is_killed(
     victim = start(name)
     wait_until(lambda: victim.lines == ["1 hold 1"], victim)
 
-    other, sent = start(name), list[str]()
+    other = start(name)
+    sent = list[str]()
     embedded = Counter[str]()
     with store.share_group(name, topic, acquire_timeout_ms=NEVER_MS) as group:
 
@@ -128,4 +129,5 @@ def test_a_worker_accepts_releases_and_rejects(
     worker.wait()
     assert worker.lines == ["1 accept 1", "1 release 2", "1 reject 3", "2 release 2"]
     (group,) = [group for group in store.admin.groups() if group.group_id == name]
-    assert (group.state, group.lag) == ("Empty", 0)
+    assert group.state == "Empty"
+    assert group.lag == 0

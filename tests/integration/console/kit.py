@@ -118,7 +118,8 @@ def fill(store: kafkalite.Store, *, can_schedule: bool = True) -> None:
 def _add_schemas(store: kafkalite.Store) -> None:
     """Register two versions. The registry does not run on Apache Kafka, so its records are copied."""
     late = [value for value in values() if (value["dep_delay"] or 0) > 240]
-    context, topic = SerializationContext("delays", MessageField.VALUE), store.topic("delays")
+    context = SerializationContext("delays", MessageField.VALUE)
+    topic = store.topic("delays")
     with kafkalite.connect(":memory:") as other, Registry(other, port=0) as registry:
         with SchemaRegistryClient({"url": registry.url}) as client:
             for fields in DELAY_FIELDS:
@@ -135,7 +136,8 @@ def departing(store: kafkalite.Store) -> Iterator[None]:
     ending = threading.Event()
 
     def write() -> None:
-        topic, rows = store.topic("departures", value=kafkalite.JSON), cycle(flights())
+        topic = store.topic("departures", value=kafkalite.JSON)
+        rows = cycle(flights())
         for count in cycle(range(5, 40)):
             flight_values, keys, _ = zip(*islice(rows, count), strict=True)
             topic.append_many(flight_values, keys=keys)
@@ -169,7 +171,8 @@ def console(target: Path | str, *options: str) -> Iterator[str]:
         finally:
             child.terminate()
             output = child.stderr.read()
-    assert (child.returncode, output.splitlines()[-1]) == (0, "stopped"), output
+    assert child.returncode == 0, output
+    assert output.splitlines()[-1] == "stopped", output
     assert "Traceback" not in output
 
 

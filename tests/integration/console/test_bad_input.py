@@ -121,7 +121,8 @@ def test_another_page_cannot_write_and_gets_no_token(browser: Browser, tmp_path:
             assert attacker.evaluate("localStorage.length") == 0
         other.shutdown()
     with kafkalite.connect(path) as store:
-        assert (store.topics(), token in "".join(received)) == ([], False)
+        assert store.topics() == []
+        assert (token in "".join(received)) is False
 
 
 @contextlib.contextmanager
@@ -143,7 +144,8 @@ def bounded_page(browser: Browser, url: str, racing: str | None = None) -> Itera
         yield page
         elements, longest = page.evaluate("[elements, longest]")
     sys.stdout.write(f"\n{elements} elements, largest response {max(sizes)} bytes, longest task {longest} ms\n")
-    assert (elements < MAX_ELEMENTS, max(sizes) < MAX_RESPONSE_BYTES) == (True, True)
+    assert elements < MAX_ELEMENTS
+    assert max(sizes) < MAX_RESPONSE_BYTES
 
 
 def test_values_of_1_mib(browser: Browser, tmp_path: Path) -> None:
@@ -219,7 +221,8 @@ def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:
 @pytest.mark.needs("etcd")
 def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser, tmp_path: Path) -> None:
     with replicas(tmp_path) as hosts:
-        leader, addresses = hosts.leader(), dict(zip("abc", hosts.url.removeprefix("kafka://").split(","), strict=True))
+        leader = hosts.leader()
+        addresses = dict(zip("abc", hosts.url.removeprefix("kafka://").split(","), strict=True))
         with kafkalite.connect(hosts.url) as store:
             store.topic("orders", partitions=3)
         with console(f"kafka://{addresses[leader]}") as url, page_of(browser, url + "#overview", "phone") as page:
@@ -241,7 +244,8 @@ def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser
 
 
 def test_the_overview_shows_what_a_backup_lacks(browser: Browser, tmp_path: Path) -> None:
-    path, bucket = tmp_path / "shop.klite", tmp_path / "bucket"
+    path = tmp_path / "shop.klite"
+    bucket = tmp_path / "bucket"
     command = [sys.executable, "-m", "kafkalite", "backup", str(path), bucket.as_uri(), "--follow"]
     bucket.mkdir()
     with kafkalite.connect(path) as store, console(path) as url, page_of(browser, url + "#overview") as page:

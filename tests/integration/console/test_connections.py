@@ -14,7 +14,8 @@ from tests.integration.console.kit import console
 def test_unauthenticated_connections_evict_only_each_other(tmp_path: Path) -> None:
     kafkalite.connect(tmp_path / "s.klite").close()
     with console(tmp_path / "s.klite") as url, contextlib.ExitStack() as stack:
-        address, token = ("127.0.0.1", urlsplit(url).port or 0), url.partition("token=")[2]
+        address = ("127.0.0.1", urlsplit(url).port or 0)
+        token = url.partition("token=")[2]
         user = stack.enter_context(contextlib.closing(http.client.HTTPConnection(*address, timeout=60)))
 
         def status() -> int:
@@ -27,4 +28,5 @@ def test_unauthenticated_connections_evict_only_each_other(tmp_path: Path) -> No
         for _ in range(MAX_UNAUTHENTICATED + 1):
             assert status() == 200
             strangers.append(stack.enter_context(socket.create_connection(address, 60)))
-        assert (strangers[0].recv(1), status()) == (b"", 200)
+        assert strangers[0].recv(1) == b""
+        assert status() == 200

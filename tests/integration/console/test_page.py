@@ -378,7 +378,9 @@ def test_offsets_are_reset_after_a_preview(site: Site) -> None:
             partition.partition: partition.committed for partition in site.store.admin.groups("billing")[0].partitions
         }
 
-    before, since = committed(), 1_358_208_000_000  # January 15
+    # January 15.
+    before = committed()
+    since = 1_358_208_000_000
     earlier = Counter(record.partition for record in site.store.topic("flights").read() if record.timestamp_ms < since)
     with site.open(refusals=[400], racing="group") as page:
         page.get_by_role("table").wait_for()
@@ -555,11 +557,13 @@ def test_a_live_result_updates_in_place(site: Site) -> None:
         run_query(page, "SELECT origin, count(*) AS flights FROM flights GROUP BY origin EMIT CHANGES")
         for origin, count in counts.items():
             expect(page.locator(".bars > div", has_text=origin)).to_have_text(f"{origin}{count:,}")
-        assert (page.locator(".bars .track").count(), page.locator("tbody tr").count()) == (3, 3)
+        assert page.locator(".bars .track").count() == 3
+        assert page.locator("tbody tr").count() == 3
         site.picture(page, "sql-bars")
         run_query(page, "SELECT origin, count(*) AS flights FROM departures GROUP BY origin EMIT CHANGES")
         expect(page.locator("tbody tr")).to_have_count(3)
-        order, cell = page.locator("td.cell").all_inner_texts(), page.locator("td.number").first.element_handle()
+        order = page.locator("td.cell").all_inner_texts()
+        cell = page.locator("td.number").first.element_handle()
         page.wait_for_function("([cell, old]) => cell.innerText !== old", arg=[cell, cell.inner_text()])
         assert cell.evaluate("(one) => one.isConnected")
         assert page.locator("td.cell").all_inner_texts() == order

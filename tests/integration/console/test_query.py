@@ -52,7 +52,8 @@ def test_queries_give_columns_rows_and_their_end(open_store: OpenStore, tmp_path
         [7, None, "9007199254740993", "nan", '{"2026-01-01": [7]}'],
         {"is_truncated": False, "warnings": []},
     ]
-    assert (sum(isinstance(line, list) for line in cut), cut[-1]["is_truncated"]) == (1000, True)
+    assert sum(isinstance(line, list) for line in cut) == 1000
+    assert cut[-1]["is_truncated"] is True
     assert "nothing" in wrong[0]["error"]
     assert endless == [{"is_endless": True, "columns": ["n"]}, {"kinds": ["number"]}, [0], [1]]
     assert "read-only" in refused[0]["error"]
@@ -121,7 +122,9 @@ def test_a_process_waits_for_the_next_query(open_store: OpenStore, tmp_path: Pat
         return outputs
 
     first, other = asyncio.run(run())
-    assert (first, first[2], len(first)) == (other, "[1]", 4)
+    assert first == other
+    assert first[2] == "[1]"
+    assert len(first) == 4
 
 
 def test_closing_ends_the_process_of_a_query_that_is_still_running(open_store: OpenStore, tmp_path: Path) -> None:

@@ -53,7 +53,8 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
     }
     with project(tmp_path, kind, MAX_ATTEMPTS=2, MAX_LOST_WORKERS=2) as backend:
         results = {action: act.enqueue(action) for action in expected}
-        doubled, canceled = site.double.using(queue_name="mail").enqueue(21), act.enqueue("hang")
+        doubled = site.double.using(queue_name="mail").enqueue(21)
+        canceled = act.enqueue("hang")
         assert backend.cancel(canceled.id)
         with pool(tmp_path, "--workers", "2", "--burst") as command:
             command.succeed()
@@ -80,7 +81,9 @@ def test_options_limit_the_queues_and_each_worker(tmp_path: Path) -> None:
         with procs.Child([sys.executable, "-m", "django", "kafkalite_worker", *options.split()]) as command:
             command.succeed()
         other, slow, *quick = map(backend.get_result, ids)
-    assert (other.status, slow.status, errors_of(slow)) == ("READY", "FAILED", [TaskTimeoutError])
+    assert other.status == "READY"
+    assert slow.status == "FAILED"
+    assert errors_of(slow) == [TaskTimeoutError]
     assert len({task_result.worker_ids[0] for task_result in quick if task_result.status == "SUCCESSFUL"}) == 2
     assert not [line for line in command.complaints if " INFO " in line]
 
@@ -202,7 +205,9 @@ def test_workers_start_as_manage_py_does(tmp_path: Path) -> None:
     with procs.Child([sys.executable, "manage.py", "mint", "kafkalite_worker", "--burst"], cwd=tmp_path) as command:
         assert command.succeed() == ["mint", "the end"]
     log = (tmp_path / "log").read_text()
-    assert (log.count("state=SUCCESSFUL"), log.count("retrying"), command.complaints) == (1, 1, [])
+    assert log.count("state=SUCCESSFUL") == 1
+    assert log.count("retrying") == 1
+    assert command.complaints == []
 
 
 @pytest.mark.full
@@ -222,7 +227,8 @@ def test_reload_picks_up_a_new_task(tmp_path: Path) -> None:
 def test_kafkalite_tasks_run_takes_the_default_backend(tmp_path: Path) -> None:
     line = "-m kafkalite tasks run kafkalite.contrib.django:app --concurrency 2 --burst"
     with project(tmp_path) as backend:
-        task_id, env = site.double.enqueue(21).id, {"DJANGO_SETTINGS_MODULE": "site_settings"}
+        task_id = site.double.enqueue(21).id
+        env = {"DJANGO_SETTINGS_MODULE": "site_settings"}
         with procs.Child([sys.executable, *line.split()], cwd=tmp_path, env=env) as command:
             command.succeed()
         assert backend.get_result(task_id).return_value == 42

@@ -78,7 +78,9 @@ def at_commit(number: int, action: Callable[[kafkalite.Transaction], object]) ->
     dlt runs its jobs in the order of the directory. They are sorted here, so that a number always means the same step.
     """
     jobs = PackageStorage.list_new_jobs
-    update, counter, reached = module._Loads.update, itertools.count(), []
+    update = module._Loads.update
+    counter = itertools.count()
+    reached = []
 
     @contextmanager
     def intercepted(*arguments: Any) -> Iterator[Any]:
@@ -166,9 +168,11 @@ def test_a_superseded_load_cannot_resume(store: Store) -> None:
 def test_each_commit_times_out_and_then_succeeds(open_store: Any, tmp_path: Path) -> None:
     """dlt renames the file of a job that it retries."""
     store = open_store(tmp_path / "store.klite", durability="commit")
-    end, timeouts = kafkalite.Transaction.__exit__, []
+    end = kafkalite.Transaction.__exit__
+    timeouts = []
     for step in range(12):
-        name, chosen = f"d{step}", []
+        name = f"d{step}"
+        chosen = []
 
         def stall(tx: Any, *arguments: Any, chosen: list[Any] = chosen) -> Any:
             if tx not in chosen:
@@ -194,7 +198,9 @@ def test_pipelines_have_their_own_states_and_schemas(store: Store) -> None:
     restored = into(store, "new", name="one")
     restored.sync_destination()
     assert restored.default_schema.data_table_names() == ["numbers"]
-    assert (stored(store), stored(store, "others"), stored(store, "copy")) == ([0, 1], [0], [0, 1])
+    assert stored(store) == [0, 1]
+    assert stored(store, "others") == [0]
+    assert stored(store, "copy") == [0, 1]
 
 
 @pytest.mark.full
@@ -203,7 +209,8 @@ def test_the_local_state_is_never_ahead_of_a_restored_or_new_store(open_store: A
     into(store).run(numbers(1))
     store.backup("copy.klite")
     into(store).run(numbers(2))
-    restored, new = open_store(tmp_path / "copy.klite"), open_store(tmp_path / "new.klite")
+    restored = open_store(tmp_path / "copy.klite")
+    new = open_store(tmp_path / "new.klite")
     with pytest.raises(PipelineStepFailed, match="the store was restored"):
         into(restored).run(numbers(3))
     into(restored).drop().run(numbers(3))
@@ -602,7 +609,8 @@ def test_a_value_of_another_type_keeps_its_field(store: Store) -> None:
 
 @pytest.mark.full
 def test_an_export_from_an_outdated_state_is_refused(store: Store) -> None:
-    topic, first = store.topic("t", value=JSON), lake("first")
+    topic = store.topic("t", value=JSON)
+    first = lake("first")
     for n, pipeline in enumerate([first, first, lake()]):
         topic.append(n)
         pipeline.run(source(store, "t"))

@@ -33,7 +33,8 @@ from kafkalite.contrib import eventsourcing as module
 @pytest.fixture(params=["file", "served"])
 def local(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[kafkalite.Store]:
     """The store that the environment names. The package's cases do not close their factories, so this does."""
-    factories, initialize = [], module.Factory.__init__
+    factories = []
+    initialize = module.Factory.__init__
 
     def remember(factory: module.Factory, env: Any) -> None:
         initialize(factory, env)
@@ -158,7 +159,8 @@ def outcome(method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
 def test_versions_in_any_order_give_the_results_of_the_sqlite_module(seed: int, pytestconfig: pytest.Config) -> None:
     choose = random.Random(seed)
     reference = sqlite.SQLiteFactory({"SQLITE_DBNAME": ":memory:"})
-    ours, theirs = factory().process_recorder(), reference.process_recorder()
+    ours = factory().process_recorder()
+    theirs = reference.process_recorder()
     highest = dict.fromkeys((uuid4(), uuid4()), 0)
 
     def compare(name: str, *arguments: Any, **options: Any) -> None:
@@ -191,7 +193,8 @@ def test_versions_in_any_order_give_the_results_of_the_sqlite_module(seed: int, 
 
 @pytest.mark.usefixtures("local")
 def test_of_concurrent_writers_one_stores_each_version() -> None:
-    key, versions = uuid4(), [1, 2, 3, 9, 5, 4, 10, 7, 11, 12]
+    key = uuid4()
+    versions = [1, 2, 3, 9, 5, 4, 10, 7, 11, 12]
     recorders = [factory().application_recorder() for _ in range(4)]
     ready = threading.Barrier(len(recorders), timeout=60)
 
@@ -210,7 +213,9 @@ def test_of_concurrent_writers_one_stores_each_version() -> None:
 
 @pytest.mark.usefixtures("local")
 def test_a_query_after_a_snapshot_reads_only_the_last_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    recorder, key, counts = factory().aggregate_recorder(), uuid4(), []
+    recorder = factory().aggregate_recorder()
+    key = uuid4()
+    counts = []
     recorder.insert_events([StoredEvent(key, version, "A", b"") for version in range(1, 1001)])
     tail = recorder.topic.tail
     monkeypatch.setattr(recorder.topic, "read", None)
@@ -235,7 +240,8 @@ def test_an_erased_aggregate_leaves_gaps_that_readers_pass() -> None:
         assert [notification.id for notification in recorder.select_notifications(1, 2)] == [2, 4]
         assert recorder.max_notification_id() == 4
         with recorder.subscribe() as subscription:
-            assert [next(subscription).id, next(subscription).id] == [2, 4]
+            assert next(subscription).id == 2
+            assert next(subscription).id == 4
             application.save(Aggregate())
             assert next(subscription).id == 6
 
@@ -257,7 +263,8 @@ def test_applications_share_a_store_and_other_readers_see_their_events(local: ka
     assert factory("Shop").application_recorder().max_notification_id() is None
     assert local.topics() == ["bank_events", "bank_tracking", "shop_events"]
     (record,) = local.topic("bank_events").read()
-    assert (record.key, record.value) == (str(key).encode(), b"{}")
+    assert record.key == str(key).encode()
+    assert record.value == b"{}"
     assert dict(record.headers) == {"version": b"1", "type": b"bank:Opened"}
 
 
@@ -292,7 +299,8 @@ def test_the_finalizer_of_an_application_does_not_close_its_store() -> None:
 @pytest.mark.parametrize("count", [10, pytest.param(70_000, marks=pytest.mark.full)])
 def test_large_events_snapshots_and_saves_are_stored(local: kafkalite.Store, count: int) -> None:
     local.topic("bank_snapshots", partitions=1, key_index=True)  # it exists, with Kafka's limit
-    events, snapshots = factory().process_recorder(), factory().aggregate_recorder("snapshots")
+    events = factory().process_recorder()
+    snapshots = factory().aggregate_recorder("snapshots")
     for recorder in (events, snapshots):
         large = StoredEvent(uuid4(), 1, "Large", bytes(40 << 20))
         recorder.insert_events([large])
@@ -327,5 +335,6 @@ def test_any_name_has_its_own_topics(local: kafkalite.Store) -> None:
         recorder = factory(name, ORIGINATOR_ID_TYPE="text").process_recorder()
         event = StoredEvent(name, 1, name, b"")
         assert recorder.insert_events([event], tracking=Tracking(name, 2**62)) == [1]
-        assert (recorder.select_events(name), recorder.max_tracking_id(name)) == ([event], 2**62)
+        assert recorder.select_events(name) == [event]
+        assert recorder.max_tracking_id(name) == 2**62
     assert {"a-b_events", "a.b_events", "x" * 242 + "_events"} <= set(local.topics())

@@ -162,7 +162,8 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
                 unused.unlink()
         while bank.app.run_due(skip_delays=True):  # a burst does not wait for a step that had ten conflicts
             pass
-        paid, kills = check_vouchers(bank, 10**6), len(list(tmp_path.glob("*.killed")))
+        paid = check_vouchers(bank, 10**6)
+        kills = len(list(tmp_path.glob("*.killed")))
     print(f"{kills} kills, {paid}")
     assert paid.total() == rounds * size
     assert kills

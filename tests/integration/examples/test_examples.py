@@ -101,7 +101,8 @@ def run(name: str, directory: Path) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize("name", EXPECTED)
 def test_example_prints_what_it_shows_and_leaves_nothing(name: str, tmp_path: Path) -> None:
     done = run(name, tmp_path)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     for pattern in EXPECTED[name]:
         assert re.search(pattern, done.stdout), f"{pattern!r} is not in:\n{done.stdout}"
     assert [path.name for path in tmp_path.rglob("*")] == ["temporary"]

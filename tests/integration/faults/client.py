@@ -88,14 +88,16 @@ class Client:
 
     def append(self) -> None:
         """One record."""
-        topic, number = self._topic(), self._recorder.writes(1)
+        topic = self._topic()
+        number = self._recorder.writes(1)
         with self._unanswered(number):
             done = topic.append(self._value(number, 0, 1), key=self._key())
             self._recorder.acknowledged(number, [(log_name(topic.name, done.partition), done.offset, done.offset + 1)])
 
     def append_many(self) -> None:
         """One commit over several partitions."""
-        topic, parts = self._topic(), self._random.randint(2, 8)
+        topic = self._topic()
+        parts = self._random.randint(2, 8)
         number = self._recorder.writes(parts)
         values = [self._value(number, part, parts) for part in range(parts)]
         with self._unanswered(number):
@@ -103,7 +105,8 @@ class Client:
 
     def append_if(self) -> None:
         """Records for the end that there is, or, now and then, for another."""
-        topic, parts = self._topic(), self._random.randint(1, 3)
+        topic = self._topic()
+        parts = self._random.randint(1, 3)
         partition = self._partition(topic)
         end = max(0, topic.end_offsets()[partition] + self._random.choice((0, 0, 0, 0, 1, -1)))
         number = self._recorder.writes(parts, expected=(log_name(topic.name, partition), end))
@@ -118,7 +121,8 @@ class Client:
 
     def send(self) -> None:
         """A few sends in flight at once; each is a write of its own."""
-        topic, sent = self._topic(), []
+        topic = self._topic()
+        sent = []
         for _ in range(self._random.randint(1, 6)):
             number = self._recorder.writes(1)
             sent.append((number, self._producer.send(topic, self._value(number, 0, 1), key=self._key())))
@@ -131,7 +135,8 @@ class Client:
 
     def send_many(self) -> None:
         """A run of records, acknowledged together, not one commit."""
-        topic, parts = self._topic(), self._random.randint(1, 15)
+        topic = self._topic()
+        parts = self._random.randint(1, 15)
         number = self._recorder.writes(parts, is_atomic=False)
         values = [self._value(number, part, parts) for part in range(parts)]
         with self._unanswered(number):
@@ -149,7 +154,8 @@ class Client:
 
     def ends(self) -> None:
         """Where a topic's partitions end, at one moment."""
-        topic, number = self._topic(), self._recorder.reads()
+        topic = self._topic()
+        number = self._recorder.reads()
         end_offsets = topic.end_offsets()
         self._recorder.saw(
             number, {}, ends={log_name(topic.name, partition): end for partition, end in end_offsets.items()}
@@ -228,7 +234,8 @@ class TooEarly(Client):
     def append(self) -> None:
         topic = self._topic()
         partition = self._partition(topic)
-        end, number = topic.end_offsets()[partition], self._recorder.writes(1)
+        end = topic.end_offsets()[partition]
+        number = self._recorder.writes(1)
         self._recorder.acknowledged(number, [(log_name(topic.name, partition), end, end + 1)])
         time.sleep(0.005)
         topic.append(self._value(number, 0, 1), partition=partition)
@@ -240,7 +247,8 @@ class Losing(Client):
     def append(self) -> None:
         topic = self._topic()
         partition = self._partition(topic)
-        end, number = topic.end_offsets()[partition], self._recorder.writes(1)
+        end = topic.end_offsets()[partition]
+        number = self._recorder.writes(1)
         self._recorder.acknowledged(number, [(log_name(topic.name, partition), end, end + 1)])
 
 
@@ -250,7 +258,8 @@ class Forgetful(Client):
     _known: Mapping[int, int] | None = None
 
     def ends(self) -> None:
-        topic, number = self._topics["three"], self._recorder.reads()
+        topic = self._topics["three"]
+        number = self._recorder.reads()
         self._known = self._known or topic.end_offsets()
         self._recorder.saw(
             number, {}, ends={log_name(topic.name, partition): end for partition, end in self._known.items()}

@@ -124,7 +124,8 @@ def prepare_spare(world: World) -> None:
 def fill_scratch(world: World) -> None:
     """Two segments of values that imitate segments, in a topic that is about to be deleted."""
     world.ensure_open()
-    scratch, engine = world.store.topic(SCRATCH), engine_of(world.store)
+    scratch = world.store.topic(SCRATCH)
+    engine = engine_of(world.store)
     last = (engine.positions().tail >> NUMBER_SHIFT) + 2
     while engine.positions().tail >> NUMBER_SHIFT < last:
         world.notes.commits.append([value := imitation(world.store, TOPIC, FILLING)])
@@ -143,7 +144,8 @@ def reuse(world: World) -> None:
 def small_batches(world: World) -> None:
     """A new key in both partitions, between records of another key. Some batches are merged already."""
     world.ensure_open()
-    topic, notes = world.store.topic(EVENTS, partitions=2, key_index=True), world.notes
+    topic = world.store.topic(EVENTS, partitions=2, key_index=True)
+    notes = world.notes
     notes.doomed = []
     for number, partition in enumerate((0, 0, 0, 0, 0, 1, 1)):
         (value,) = notes.values(1)

@@ -184,7 +184,8 @@ class ScenarioWriter:
         self._commit(lambda: self.store.delete_topic(name), {name: None})
 
     def delete_key(self, name: str, key: bytes) -> None:
-        topic, (retention_ms, partitions) = self.store.topic(name, create=False), self.topics[name]
+        topic = self.store.topic(name, create=False)
+        (retention_ms, partitions) = self.topics[name]
         left = tuple(tuple(row for row in rows if row[0] != key) for rows in partitions)
         self._commit(lambda: topic.delete_key(key), {name: (retention_ms, left)})
 

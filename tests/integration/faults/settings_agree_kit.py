@@ -273,7 +273,8 @@ def play(steps: Sequence[Step], world: World, directory: Path) -> Outcome:
 
 
 def _play_in_turns(steps: Sequence[Step], world: World, directory: Path) -> Outcome:
-    target, board = world.target(directory), Board()
+    target = world.target(directory)
+    board = Board()
     kafkalite.connect(target, **world.store).close()
     players = [Forked(_take_turns, steps, world, target, board, number) for number in range(world.processes)]
     try:

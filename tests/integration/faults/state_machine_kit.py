@@ -181,7 +181,8 @@ class FaceMachine(StoreMachine):
         else:
             with pytest.raises(OffsetConflictError) as conflict:
                 topic.append(value, expected_end_offset=expected, **fields)
-            assert (conflict.value.expected, conflict.value.actual) == (expected, len(log))
+            assert conflict.value.expected == expected
+            assert conflict.value.actual == len(log)
 
     @precondition(lambda self: self.topics)
     @rule(data=st.data(), many=lists)

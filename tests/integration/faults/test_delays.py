@@ -15,7 +15,8 @@ COUNT = 8
 
 
 def test_each_acknowledged_record_is_either_scheduled_or_delivered(seed: int) -> None:
-    draw, clock = random.Random(seed), ManualClock()
+    draw = random.Random(seed)
+    clock = ManualClock()
     acknowledged: list[int] = []
     """For each record, the number of changes to the disk when it was acknowledged."""
     with scratch() as root, clock.installed():

@@ -213,7 +213,8 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
         path.parent.mkdir()
         with kafkalite.connect(path, durability="none") as store:
             filled(store, COUNT)
-        witness, dead = child(path), child(path, entered)
+        witness = child(path)
+        dead = child(path, entered)
         store = kafkalite.connect(path)
         dead.kill()
         crash = Crash(at, path)

@@ -39,7 +39,8 @@ def names(*writes: Write) -> list[Name]:
 
 A = write(1, 10, 20, (L, 0, 1))
 B = write(2, 30, 40, (L, 1, 3), (M, 0, 2))
-B_L, B_M = B.names()[:2], B.names()[2:]
+B_L = B.names()[:2]
+B_M = B.names()[2:]
 C = write(3, 50, 60, (M, 2, 3))
 SOUND: Logs = {L: [*names(A), *B_L], M: [*B_M, *names(C)]}
 WRITES = [A, B, C]
@@ -70,8 +71,13 @@ def test_valid_history_is_accepted() -> None:
         read(61, 65, seen={M: (1, SOUND[M][1:])}, ends={M: 3, L: 3}),
     ]
     verdict = sound(SOUND, [*WRITES, *reads])
-    assert (verdict.writes, verdict.acknowledged, verdict.records) == (3, 6, 6)
-    assert (verdict.reads, verdict.seen, verdict.unknown, verdict.refused) == (2, 5, 0, 0)
+    assert verdict.writes == 3
+    assert verdict.acknowledged == 6
+    assert verdict.records == 6
+    assert verdict.reads == 2
+    assert verdict.seen == 5
+    assert verdict.unknown == 0
+    assert verdict.refused == 0
 
 
 def test_empty_history_is_accepted() -> None:
@@ -93,7 +99,8 @@ def test_unacknowledged_write_may_appear_late() -> None:
 
 
 def test_concurrent_writes_may_have_any_order() -> None:
-    first, other = write(1, 10, 30, (L, 1, 2)), write(2, 20, 40, (L, 0, 1))
+    first = write(1, 10, 30, (L, 1, 2))
+    other = write(2, 20, 40, (L, 0, 1))
     sound({L: [*names(other), *names(first)]}, [first, other])
 
 
@@ -226,12 +233,14 @@ def test_readers_have_independent_positions() -> None:
 
 
 def test_canary_an_append_before_one_that_was_acknowledged_earlier() -> None:
-    early, late = write(1, 10, 20, (L, 1, 2)), write(2, 30, 40, (L, 0, 1))
+    early = write(1, 10, 20, (L, 1, 2))
+    late = write(2, 30, 40, (L, 0, 1))
     found({L: [*names(late), *names(early)]}, [early, late], "wrong", "got t/0 offset 0, after the end 2 was known")
 
 
 def test_canary_an_unanswered_append_before_one_that_was_acknowledged_earlier() -> None:
-    early, late = write(1, 10, 20, (L, 1, 2)), write(2, 30, NEVER, (L, 0, 1), outcome="unknown", ranges=())
+    early = write(1, 10, 20, (L, 1, 2))
+    late = write(2, 30, NEVER, (L, 0, 1), outcome="unknown", ranges=())
     found({L: [(1, 2, 0), (1, 1, 0)]}, [early, late], "wrong", "write 2 of client 1, unknown got t/0 offset 0")
 
 
@@ -357,7 +366,8 @@ def test_real_history_is_accepted(tmp_path: Path) -> None:
     recorded(tmp_path / "store", tmp_path / "history")
     verdict = judge(logs_of(tmp_path / "store"), load(tmp_path / "history"))
     assert verdict.ok, str(verdict)
-    assert (verdict.acknowledged, verdict.reads) == (80, 20)
+    assert verdict.acknowledged == 80
+    assert verdict.reads == 20
     LEDGER.acknowledged(verdict.acknowledged)
 
 

@@ -113,7 +113,8 @@ def witnessed(truth: Truth) -> int:
 
 def place_of(truth: Truth, position: int) -> tuple[Path, int]:
     """File and byte of a position, of a journal whose headers may be damaged: noted before any damage."""
-    number, byte = position >> 32, position & 0xFFFFFFFF
+    number = position >> 32
+    byte = position & 0xFFFFFFFF
     if truth.path.is_dir():
         return truth.path / f"{number:020d}.segment", byte
     return truth.path, STARTS[truth.path][number] + byte
@@ -233,7 +234,8 @@ def test_canary_a_chain_that_does_not_cover_the_position(tmp_path: Path, monkeyp
     monkeypatch.setattr(accelerator, "is_enabled", False)  # the bug can only be injected into the Python version
     pack = frame.TRAILER.pack
     monkeypatch.setattr(frame, "_pack_trailer", lambda digest, _: pack(digest, 0))
-    covered, parts = frame._pack_covered, frame._pack_parts
+    covered = frame._pack_covered
+    parts = frame._pack_parts
     monkeypatch.setattr(frame, "_pack_covered", lambda *fields: covered(*fields[:-1], 0))
     monkeypatch.setattr(frame, "_pack_parts", lambda *fields: parts(*fields[:-1], 0))
     truth = small_store.make(tmp_path / "s", killed=True)

@@ -98,7 +98,9 @@ def states_of(path: Path) -> list[list[int]]:
 
 def cuts(run: Run, seed: int, torn_fates: int) -> Iterator[Cut]:
     """A cut before the first write and after every change: all lost, all kept, and torn."""
-    disk, draw, machine = Disk(), random.Random(seed), run.machine
+    disk = Disk()
+    draw = random.Random(seed)
+    machine = run.machine
     for moment in range(len(machine.changes) + 1):
         if moment:
             disk.apply(machine.changes[moment - 1])

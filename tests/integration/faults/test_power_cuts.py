@@ -160,7 +160,8 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
     advance = Flusher._advance
 
     def rash(self: Flusher, end: int, deadline: Deadline) -> float | None:
-        before, pause = self._page.flush_count[0], advance(self, end, deadline)
+        before = self._page.flush_count[0]
+        pause = advance(self, end, deadline)
         if self._page.flush_count[0] != before:
             self._page.set_flushed(self._index.positions().tail, 0)
         return pause
@@ -345,7 +346,8 @@ def test_canary_each_directory_above_the_store_needs_its_flush(workshop: Path) -
             torn_fates=0,
         )
         assert lost > 0, name
-        assert (torn, wrong) == (0, 0), name
+        assert torn == 0, name
+        assert wrong == 0, name
 
 
 @pytest.mark.full
@@ -355,7 +357,8 @@ def test_canary_one_omitted_flush_is_detected(workshop: Path) -> None:
     last = [change for change in recording.machine.changes if change.kind == "flush"][-1]
     lost, torn, wrong = judged(recording, workshop, lambda change: change is last)
     assert lost > 0
-    assert (torn, wrong) == (0, 0)
+    assert torn == 0
+    assert wrong == 0
 
 
 def test_canary_an_engine_that_does_not_flush_its_commits(workshop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -393,7 +396,8 @@ def test_canary_a_new_era_that_is_not_flushed_before_the_old_is_cut(
 ) -> None:
     """The recovery forgets to flush what it accepts and the segment it begins; a second cut finds nothing."""
     recording = told("roll", "s", "none", workshop)
-    begin, flush = recovery._begin_era, Journal.flush
+    begin = recovery._begin_era
+    flush = Journal.flush
 
     def careless(*arguments: object) -> segment.Header:
         Journal.flush = lambda self, start, end: None  # type: ignore[method-assign]

@@ -161,7 +161,8 @@ def test_a_large_file_that_begins_with_zeros_is_not_taken_for_an_unfinished_stor
 @pytest.mark.matrix
 def test_every_length_of_the_index(truth: Truth) -> None:
     """Below the size that the superblock names it is not trusted, hence not opened."""
-    place, state = resolve(truth.path), state_of(truth.path)
+    place = resolve(truth.path)
+    state = state_of(truth.path)
     fd = disk.open_file(place.file, write=False)
     try:
         assert opening.is_trusted(place, fd, state)

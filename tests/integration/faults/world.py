@@ -55,7 +55,8 @@ class Tasks:
 
     def run(self) -> None:
         """Run the due tasks, and keep those that they schedule. Like the background thread, continue if one fails."""
-        due, self._due = self._due, []
+        due = self._due
+        self._due = []
         for task in due:
             with contextlib.suppress(Exception):
                 task()
@@ -167,7 +168,8 @@ def read_all(store: Store, name: str) -> Iterator[tuple[tuple[int, int], bytes]]
 
 def assert_readers_agree(store: Store, name: str) -> None:
     """The key index and the independent reader have the records that a scan finds."""
-    topic, independent = store.topic(name, create=False), independent_reader.read(Path(store.location))
+    topic = store.topic(name, create=False)
+    independent = independent_reader.read(Path(store.location))
     for partition in range(topic.partition_count):
         records = list(topic.read(partition))
         assert [row[:4] for row in independent[name, partition]] == [record[2:6] for record in records]

@@ -16,7 +16,8 @@ from tests.unit.mirror.kit import offsets, rows
 @pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.full)])
 def test_a_killed_mirror_copies_each_record_once(tmp_path: Path, seed: int, kills: int) -> None:
     draw = random.Random(seed)
-    source, target = tmp_path / "shop.klite", tmp_path / "copy"
+    source = tmp_path / "shop.klite"
+    target = tmp_path / "copy"
     with kafkalite.connect(source) as store:
         store.topic("orders", partitions=3)
         store.topic("users", partitions=2)

@@ -74,7 +74,8 @@ def test_a_running_and_a_restarted_mirror_stop(
 ) -> None:
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.1)
     monkeypatch.setattr(mirror, "TOPIC_SECONDS", 1.0)
-    copy, statuses = open_store(tmp_path / "copy.klite"), list[Status]()
+    copy = open_store(tmp_path / "copy.klite")
+    statuses = list[Status]()
     running = Mirror(served.url, copy.path, progress=statuses.append)
     with ThreadPoolExecutor() as threads:
         outcome = threads.submit(running.run)

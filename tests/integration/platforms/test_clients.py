@@ -21,7 +21,8 @@ def is_listening(port: int) -> bool:
 
 
 def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) -> None:
-    port, values = reserve_port(), [b"%d" % number for number in range(2000)]
+    port = reserve_port()
+    values = [b"%d" % number for number in range(2000)]
     address = {"bootstrap.servers": f"127.0.0.1:{port}"}
     with (
         kafkalite.connect(path) as store,

@@ -14,7 +14,8 @@ MIB = 1 << 20
 
 @pytest.mark.parametrize("name", ["store", pytest.param("store.klite", marks=pytest.mark.needs("holes"))])
 def test_disk_use_is_bounded_under_retention(tmp_path: Path, name: str, pytestconfig: pytest.Config) -> None:
-    rounds, used = 50 if pytestconfig.getoption("full") else 6, []
+    rounds = 50 if pytestconfig.getoption("full") else 6
+    used = []
     with kafkalite.connect(tmp_path / name, segment_bytes=MIB, durability="none") as store:
         topic = store.topic("expiring", retention_bytes=2 * MIB)
         with function("tests.integration.platforms.roles:follow", tmp_path / name) as reader:

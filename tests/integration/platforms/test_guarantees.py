@@ -78,7 +78,8 @@ def test_a_process_is_found_by_its_open_file_and_described(tmp_path: Path) -> No
     with procs.python(HOLDER, file) as child:
         child.wait_for("open")
         [(pid, command)] = disk.processes_with(file)
-        assert (pid, disk.process_state(pid)) == (child.pid, "running")
+        assert pid == child.pid
+        assert disk.process_state(pid) == "running"
         assert command.endswith(f"{HOLDER} {file}")
         child.stop()
         assert disk.process_state(pid) == "stopped"
@@ -90,7 +91,8 @@ def test_a_process_is_found_by_its_open_file_and_described(tmp_path: Path) -> No
 @pytest.mark.needs("replication")
 @pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
 def test_the_owner_of_a_local_socket_is_found(family: socket.AddressFamily, host: str) -> None:
-    address, me = socket.inet_pton(family, host), {disk.user_id()}
+    address = socket.inet_pton(family, host)
+    me = {disk.user_id()}
     try:
         listening = socket.create_server((host, 0), family=family)
     except OSError:
@@ -104,7 +106,8 @@ def test_the_owner_of_a_local_socket_is_found(family: socket.AddressFamily, host
 @pytest.mark.needs("holes")
 @pytest.mark.parametrize(("start", "end"), [(4096, 1 << 19), (100, (1 << 19) + 7), (5000, 5001), (70_000, 1 << 21)])
 def test_a_hole_need_not_be_aligned(tmp_path: Path, start: int, end: int) -> None:
-    file, size = tmp_path / "file", (1 << 20) + 5
+    file = tmp_path / "file"
+    size = (1 << 20) + 5
     file.write_bytes(b"x" * size)
     with file.open("r+b") as opened:
         assert disk.punch_hole(opened.fileno(), start, end)

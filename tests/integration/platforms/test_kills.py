@@ -19,11 +19,9 @@ CAST = ("write", "copy", "clean", "write", "copy")
 
 def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, pytestconfig: pytest.Config) -> None:
     """A hang is a process that does not report within a minute. In every fifth round, all processes die together."""
-    kill_count, chance, acks = (
-        KILLS if pytestconfig.getoption("full") else 6,
-        random.Random(seed),
-        path.with_name("acks"),
-    )
+    kill_count = KILLS if pytestconfig.getoption("full") else 6
+    chance = random.Random(seed)
+    acks = path.with_name("acks")
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
         store.topic("events", partitions=4)
         store.topic("copies")

@@ -15,7 +15,9 @@ FILE_SYSTEM = "MACOS_LIKE_FILE_SYSTEM"
 
 
 def test_the_emulation_is_in_effect(tmp_path: Path) -> None:
-    assert (native.NAME, disk.file_system_type(tmp_path), disk.PAGE) == ("macOS", "apfs", 16384)
+    assert native.NAME == "macOS"
+    assert disk.file_system_type(tmp_path) == "apfs"
+    assert disk.PAGE == 16384
     assert not any(Path(hidden).exists() for hidden in ("/proc/self", "/sys/fs"))
     assert not os.access("/dev/shm", os.W_OK)
 

@@ -119,7 +119,8 @@ def heartbeats(store: Any) -> None:
     topic.append_many([1, 2])
     with store.consumer_group("billing", topic, auto_commit_interval_ms=50) as group:
         records = iter(group)
-        assert [next(records).value, next(records).value] == [1, 2]
+        assert next(records).value == 1
+        assert next(records).value == 2
         while not any(partition.committed for partition in store.admin.groups("billing")[0].partitions):
             gevent.sleep(0.01)
 

@@ -223,7 +223,8 @@ class Crowd:
         """Who was killed, and when."""
 
     def join(self, threads: int = 1) -> int:
-        number, self.count = self.count, self.count + 1
+        number = self.count
+        self.count = self.count + 1
         self.running[number] = self._fork(
             consume, self._path, self._log, number, self._board, self._settings, threads=threads
         )
@@ -271,7 +272,9 @@ def turmoil(crowd: Crowd, chance: random.Random, events: int, pause_s: float) ->
 
 
 def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, events: int, pause_s: float) -> None:
-    path, log, produced = scratch / "store", scratch / "handled", scratch / "produced"
+    path = scratch / "store"
+    log = scratch / "handled"
+    produced = scratch / "produced"
     make(path)
     crowd = Crowd(fork, path, log, board, {"auto_commit_interval_ms": 200})
     producers = [fork(produce, path, board, 0.01, produced)]
@@ -298,7 +301,8 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
         f"{events} events {dict(done)}: {len(lines)} records handled, {repeats} repeats of {crowd.kills} members "
         f"killed, {len(owners.members)} members, {owners.changes} changes of assignments, no partition owned twice"
     )
-    there, since = times_there(produced), now_us() - clock.now_ms() * 1000
+    there = times_there(produced)
+    since = now_us() - clock.now_ms() * 1000
     for number in (0, 1):
         mine = [line for line in lines if line.member == number]
         moves = [at_ms * 1000 + since for at_ms in owners.moves[f"m{number}"]]

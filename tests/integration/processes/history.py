@@ -55,7 +55,8 @@ class Scribe:
 
     def append_many(self) -> None:
         """One commit over several partitions."""
-        number, parts = self._next(), self._random.randint(2, 12)
+        number = self._next()
+        parts = self._random.randint(2, 12)
         data = [value(self._writer, number, part, parts, self._size()) for part in range(parts)]
         done = self.topic.append_many(data, keys=[self._key(part) for part in range(parts)])
         ranges = [n for partition, offsets in done.items() for n in (partition, offsets.start, offsets.stop)]

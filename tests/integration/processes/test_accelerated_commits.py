@@ -37,7 +37,8 @@ def count_up(path: str) -> None:
 def test_processes_with_and_without_c_share_a_store_under_kills(
     path: Path, seed: int, durability: Any, kills: int
 ) -> None:
-    chance, acknowledged = random.Random(seed), []
+    chance = random.Random(seed)
+    acknowledged = []
     with kafkalite.connect(path, durability=durability) as store, contextlib.ExitStack() as stack:
         topic = store.topic("counters", key=str, value=int, key_index=True, partitions=2)
 

@@ -68,7 +68,8 @@ def test_an_interrupt_at_any_moment_leaves_no_lock_held(
     open_store: Callable[..., kafkalite.Store], call: str, tmp_path: Path
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="interval")
-    topic, producer = store.topic("t"), store.producer(linger_ms=3_600_000)
+    topic = store.topic("t")
+    producer = store.producer(linger_ms=3_600_000)
     topic.append(b"first")
     CALLS[call](topic, producer)
     at = 1
@@ -92,7 +93,8 @@ def test_an_interrupt_at_any_moment_loses_nothing_that_was_sent(
     open_store: Callable[..., kafkalite.Store], call: str, tmp_path: Path
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
-    topic, producer = store.topic("t"), store.producer(linger_ms=3_600_000)
+    topic = store.topic("t")
+    producer = store.producer(linger_ms=3_600_000)
     at = 1
     while True:
         sent = [b"%d, first" % at, b"%d, second" % at]

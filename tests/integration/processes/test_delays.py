@@ -56,7 +56,8 @@ def test_any_process_delivers_what_a_dead_one_has_scheduled(tmp_path: Path, role
                 with procs.python(WAIT_READ_ONLY, path) as reader:
                     reader.succeed()
             record = next(records)
-        assert (record.value, record.timestamp_ms <= clock.now_ms()) == (b"job", True)
+        assert record.value == b"job"
+        assert record.timestamp_ms <= clock.now_ms()
 
 
 def test_a_forked_child_has_its_own_timer(tmp_path: Path) -> None:
@@ -75,7 +76,8 @@ print(next(jobs.read(until=None)).value.decode(), flush=True)
 @pytest.mark.parametrize(("count", "seconds"), [(3000, 2), pytest.param(100_000, 60, marks=pytest.mark.full)])
 def test_no_job_is_early_or_lost_while_workers_are_killed(tmp_path: Path, seed: int, count: int, seconds: int) -> None:
     """Only the workers have the store open, so the kills also hit deliveries. With `-s`, this prints the lateness."""
-    draw, path = random.Random(seed), tmp_path / "store.klite"
+    draw = random.Random(seed)
+    path = tmp_path / "store.klite"
     with kafkalite.connect(path) as store, store.producer() as producer:
         jobs = store.topic("jobs", value=int)
         for number in range(count):
@@ -91,7 +93,8 @@ def test_no_job_is_early_or_lost_while_workers_are_killed(tmp_path: Path, seed: 
             files.append(tmp_path / f"done-{len(files)}")
             return stack.enter_context(procs.python(WORK, path, files[-1]))
 
-        workers, end = [start() for _ in range(3)], time.monotonic() + 1.1 * seconds + 1
+        workers = [start() for _ in range(3)]
+        end = time.monotonic() + 1.1 * seconds + 1
         while time.monotonic() < end:
             time.sleep(draw.random())
             workers.pop(draw.randrange(3)).kill()
@@ -99,7 +102,8 @@ def test_no_job_is_early_or_lost_while_workers_are_killed(tmp_path: Path, seed: 
         until(lambda: len({row[0] for row in finished()}) == count, "all jobs are done")
     with kafkalite.connect(path) as store:
         jobs = store.topic("jobs", value=int)
-        assert (Counter(record.value for record in jobs.read()), jobs.scheduled_count()) == (Counter(range(count)), 0)
+        assert Counter(record.value for record in jobs.read()) == Counter(range(count))
+        assert jobs.scheduled_count() == 0
         assert store.check().ok
     rows = sorted(finished(), key=lambda row: -row[2])
     late = sorted({number: started_us / 1000 - due_ms for number, due_ms, started_us in rows}.values())
@@ -124,7 +128,9 @@ def test_a_commit_whose_response_is_lost_schedules_once(tmp_path: Path) -> None:
             transaction.send(jobs, 4)
             transaction.send(jobs, 5, delay=3600)
             also_lost = server.drop_response("Commit")
-        assert (lost.count, also_lost.count, jobs.scheduled_count()) == (2, 1, 4)
+        assert lost.count == 2
+        assert also_lost.count == 1
+        assert jobs.scheduled_count() == 4
         server.advance_clock(3601)
         assert sorted(record.value for record in jobs.read()) == list(range(6))
 

@@ -75,7 +75,8 @@ def compare(store: kafkalite.Store, flights: Flights) -> str:
         assert [record.offset for record in records] == list(range(len(records)))
         for record in records:
             row = rows[record.value]
-            assert (record.key, record.timestamp_ms) == (row.key, row.timestamp_ms)
+            assert record.key == row.key
+            assert record.timestamp_ms == row.timestamp_ms
     by_key = [{record.key for record in records if record.key is not None} for records in partitions]
     assert sum(map(len, by_key)) == len(set.union(*by_key)), "a key is in two partitions"
     values = [[record.value for record in records] for records in partitions]

@@ -75,4 +75,5 @@ while sleepers() < 21:
 def test_a_process_exits_quietly_while_daemon_threads_follow(last_line: str) -> None:
     command = [sys.executable, "-c", DAEMONS + last_line]
     done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""

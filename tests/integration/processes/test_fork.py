@@ -112,7 +112,9 @@ def test_forked_while_threads_write_and_read(fork: Fork, place: Path, tmp_path: 
 
 def append_while_another_thread_reopens(topic: kafkalite.Topic[Any, Any], part: str) -> list[int]:
     """Start a second thread's append just before the first thread replaces one part of the parent's engine."""
-    create, pool, second = getattr(engine, part), ThreadPoolExecutor(1), []
+    create = getattr(engine, part)
+    pool = ThreadPoolExecutor(1)
+    second = []
 
     def delayed(*arguments: Any) -> Any:
         second.append(pool.submit(topic.append, b"second"))
@@ -150,7 +152,8 @@ def parent_with_things_open(path: Path, acks: Path) -> None:
         history.Scribe(store, 1, AckFile(acks)).append_many()
         producer = store.producer(linger_ms=3_600_000)
         pending = [producer.send(topic, history.value(2, n, 0, 1, 20), key=b"2.0") for n in (1, 2, 3)]
-        records, batches = topic.read(), topic.batches()
+        records = topic.read()
+        batches = topic.batches()
         first = next(records)
 
         def child() -> None:

@@ -188,7 +188,8 @@ def test_the_parents_group_and_pending_records_stay_its_own(fork: Fork, place: P
 @contextlib.contextmanager
 def stopped_in(store: kafkalite.Store, where: str) -> Iterator[None]:
     """In this block, a thread that appends one record is stopped while it holds locks."""
-    has_arrived, may_continue = threading.Event(), threading.Event()
+    has_arrived = threading.Event()
+    may_continue = threading.Event()
 
     def stop(step: object = where) -> None:
         if not isinstance(step, str) or step == where:

@@ -72,12 +72,14 @@ def test_members_come_and_go_while_producers_run(fork: Fork, board: Board, scrat
 
 def takeovers(fork: Fork, board: Board, scratch: Path, kills: int) -> list[float]:
     """Kill one of two members so many times: how long each time, in ms, until all it had is consumed again."""
-    path, log = scratch / "store", scratch / "handled"
+    path = scratch / "store"
+    log = scratch / "handled"
     make(path)
     crowd = Crowd(fork, path, log, board, {})
     producer = fork(produce, path, board, 0.002, scratch / "produced")
     crowd.join()
-    takeover_ms, tail = [], Tail(log)
+    takeover_ms = []
+    tail = Tail(log)
     until(log.exists, "the first member has begun")
     for _ in range(kills):
         victim = crowd.join()
@@ -132,7 +134,8 @@ def test_a_hundred_members_are_killed(fork: Fork, board: Board, scratch: Path) -
 
 def test_killed_sole_member_repeats_the_in_flight_record(fork: Fork, board: Board, scratch: Path) -> None:
     """Nobody lives to commit what it had confirmed: that is done by who opens the store next."""
-    path, log = scratch / "store", scratch / "handled"
+    path = scratch / "store"
+    log = scratch / "handled"
     make(path, 100)
     settings = {"auto_commit_interval_ms": 3_600_000}
     for number, enough in enumerate((50, 250, 600)):
@@ -163,7 +166,8 @@ def hang_in(path: Path, log: Path, board: Board, number: int, settings: dict[str
 
 @pytest.mark.full
 def test_a_stopped_member_is_fenced_and_comes_back(fork: Fork, board: Board, scratch: Path) -> None:
-    path, log = scratch / "store", scratch / "handled"
+    path = scratch / "store"
+    log = scratch / "handled"
     make(path, 100)
     settings = {"session_timeout_ms": 1200, "auto_commit_interval_ms": 10}
     stopped = fork(hang_in, path, log, board, 0, settings)
@@ -187,7 +191,8 @@ def test_a_stopped_member_is_fenced_and_comes_back(fork: Fork, board: Board, scr
 def test_a_process_that_had_no_members_for_long_is_not_taken_for_a_stopped_one(
     fork: Fork, board: Board, scratch: Path
 ) -> None:
-    path, log = scratch / "store", scratch / "handled"
+    path = scratch / "store"
+    log = scratch / "handled"
     make(path)
     with kafkalite.connect(path) as store:
         for partition in range(PARTITIONS):
@@ -233,7 +238,9 @@ def assigned(
 
 
 def test_canary_a_partition_with_two_owners_is_seen() -> None:
-    first, gives, other = assigned("one", (0, 1)), assigned("one", (0,), (1,)), assigned("other", (1,))
+    first = assigned("one", (0, 1))
+    gives = assigned("one", (0,), (1,))
+    other = assigned("other", (1,))
     Owners().replay(enumerate([step_of(first), [(first.key(), None)], step_of(other)]))
     with pytest.raises(AssertionError, match="one's and other's"):
         Owners().replay(enumerate([step_of(first), step_of(gives), step_of(other)]))

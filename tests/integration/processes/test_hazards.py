@@ -69,7 +69,8 @@ def test_a_descriptor_that_another_thread_frees_at_the_last_moment_is_not_kept(f
         fd = disk.open_file(tmp_path / "file", write=True, create=True)
         os.ftruncate(fd, mmap.PAGESIZE)
         with disk.map_shared(fd, mmap.PAGESIZE):
-            assert (misplaced(), events) == ([], set())
+            assert misplaced() == []
+            assert events == set()
 
     fork(daemon).result()
 
@@ -169,7 +170,8 @@ def test_an_owner_is_changed_only_if_that_is_needed_and_allowed(
     fork: Fork, tmp_path: Path, user: int, owner: tuple[int, int], wanted: tuple[int, int], calls: int
 ) -> None:
     def work() -> int:
-        fd, events = disk.open_file(tmp_path / "file", write=True, create=True), []
+        fd = disk.open_file(tmp_path / "file", write=True, create=True)
+        events = []
         os.fchown(fd, *owner)
         os.setgroups([7])
         os.setgid(user)

@@ -34,7 +34,8 @@ def run_embedded(directory: Path, setup: str) -> dict[str, str]:
     kit = str(Path(packaged_application.__file__).parent)
     code = f"import sys; {setup}; sys.path.append({kit!r}); import packaged_application as shop; shop.main()"
     done = subprocess.run([sys.executable, "-c", code], cwd=directory, capture_output=True, text=True, check=False)
-    assert (done.stderr, (directory / "restarted").exists()) == ("", False)
+    assert done.stderr == ""
+    assert (directory / "restarted").exists() is False
     return json.loads(done.stdout)
 
 

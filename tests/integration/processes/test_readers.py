@@ -197,7 +197,8 @@ def hold_a_snapshot(path: Path, board: Board) -> None:
 
 def index_growth(store: kafkalite.Store, path: Path, count: int) -> int:
     """By how many bytes so many appends let the index grow."""
-    before, topic = resolve(path).index.stat().st_size, store.topic("t")
+    before = resolve(path).index.stat().st_size
+    topic = store.topic("t")
     for _ in range(count):
         topic.append(b"")
     return resolve(path).index.stat().st_size - before

@@ -48,7 +48,9 @@ def fill(path: Path, count: int) -> None:
 def work(path: Path, log: Path, seed: int) -> int:
     """A worker that takes its time now and then, and releases what it does not like at first."""
     chance = random.Random(seed)
-    notes, pid, handled = AckFile(log), os.getpid(), 0
+    notes = AckFile(log)
+    pid = os.getpid()
+    handled = 0
     with (
         kafkalite.connect(path) as store,
         store.share_group("g", ["jobs"], max_delivery_count=MAX_DELIVERIES, dead_letter="dead") as group,
@@ -105,7 +107,10 @@ def check(path: Path) -> None:
 def test_workers_that_are_killed_and_replaced_lose_nothing_and_take_nothing_twice_at_once(
     fork: Fork, scratch: Path, seed: int
 ) -> None:
-    path, log, count, chance = scratch / "store", scratch / "log", 400, random.Random(seed)
+    path = scratch / "store"
+    log = scratch / "log"
+    count = 400
+    chance = random.Random(seed)
     fork(fill, path, count).result()
     workers = [fork(work, path, log, chance.randrange(2**32)) for _ in range(4)]
     deaths: dict[int, int] = {}
@@ -140,7 +145,8 @@ def work_without_locks(path: Path, log: Path) -> int:
 
 def test_canary_a_record_with_two_owners_is_detected(fork: Fork, scratch: Path) -> None:
     """A canary: members that write no locks."""
-    path, log = scratch / "store", scratch / "log"
+    path = scratch / "store"
+    log = scratch / "log"
     fork(fill, path, 300).result()
     for _ in range(3):
         fork(work_without_locks, path, log)
@@ -177,7 +183,8 @@ def work_until_poison(path: Path, log: Path) -> None:
 
 
 def test_poison_record_becomes_a_dead_letter_and_affects_no_others(fork: Fork, scratch: Path) -> None:
-    path, log = scratch / "store", scratch / "log"
+    path = scratch / "store"
+    log = scratch / "log"
     fork(fill, path, 40).result()
     kills = 0
     while fork(work_until_poison, path, log).wait() == -signal.SIGKILL:
@@ -352,7 +359,8 @@ def verify(path: Path, acks: Path, without_index: bool) -> dict[str, int]:
 def test_killed_at_every_step_of_a_members_life(fork: Fork, scratch: Path, without_index: bool) -> None:
     killed: Counter[str] = Counter()
     for step in range(1, MAX_STEPS):
-        path, acks = scratch / f"{step}", scratch / f"acks-{step}"
+        path = scratch / f"{step}"
+        acks = scratch / f"acks-{step}"
         victim: Forked = fork(life, path, acks, step)
         name = last_step(victim, acks)
         fork(verify, path, acks, without_index).result()

@@ -88,7 +88,8 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
     ):
         topic = store.topic("t")
         producer.send(topic, b"before").result()
-        reader, outcomes = topic.batches(), []
+        reader = topic.batches()
+        outcomes = []
         calls = [
             lambda: topic.append(b"handler"),
             lambda: topic.append_many([b"handler"]),
@@ -143,7 +144,8 @@ def test_close_completes_when_the_interrupted_commit_returns(
     tmp_path: Path, handle: Handle, call: str, step: str
 ) -> None:
     store = kafkalite.connect(tmp_path / "s.klite")
-    topic, producer = store.topic("t"), store.producer(linger_ms=NEVER_MS)
+    topic = store.topic("t")
+    producer = store.producer(linger_ms=NEVER_MS)
     handle(store.close)
     interrupt_at(step)
     done = topic.append(b"interrupted") if call == "append" else producer.send(topic, b"interrupted").result()
@@ -156,7 +158,8 @@ def test_close_completes_when_the_interrupted_commit_returns(
 
 def test_close_completes_and_flushes_when_the_interrupted_call_raises(target: Path | str, handle: Handle) -> None:
     store = kafkalite.connect(target)
-    topic, producer = store.topic("t"), store.producer(linger_ms=NEVER_MS)
+    topic = store.topic("t")
+    producer = store.producer(linger_ms=NEVER_MS)
     producer.send(topic, b"pending")
     handle(lambda: (store.close(), sys.exit(repr(store))))
     interrupt_in("commit_all")
@@ -173,7 +176,8 @@ def test_a_deferred_close_that_fails_does_not_fail_a_committed_append(
     printed = []
     monkeypatch.setattr(sys, "excepthook", lambda kind, *_: printed.append(kind))
     with kafkalite.connect(tmp_path / "s.klite") as store:
-        topic, producer = store.topic("t"), store.producer(linger_ms=NEVER_MS)
+        topic = store.topic("t")
+        producer = store.producer(linger_ms=NEVER_MS)
         producer.send(store.topic("deleted"), b"lost")
         store.delete_topic("deleted")
         handle(producer.close)
@@ -222,7 +226,8 @@ def close_in_callback(target: str, callback: str, closes: str) -> None:
     with kafkalite.connect(target) as store, kafkalite.connect(target) as other:
         store.topic("two", partitions=2).append(b"v")
         options: dict[str, Any] = {callback: close}
-        group, second = store.consumer_group("g", ["two"], **options), other.consumer_group("g", ["two"])
+        group = store.consumer_group("g", ["two"], **options)
+        second = other.consumer_group("g", ["two"])
         with contextlib.suppress(ClosedError), group:  # nothing else ends the loop
             while True:
                 if group.assignment:

@@ -94,7 +94,8 @@ def test_killed_at_every_step_the_output_equals_the_serial_result(fork: Fork, sc
     template = scratch / "template"
     fork(fill, template, 1, count).result()
     for step in range(1, 500):
-        path, acks = scratch / f"{step}", scratch / f"acks-{step}"
+        path = scratch / f"{step}"
+        acks = scratch / f"acks-{step}"
         shutil.copytree(template, path)
         name = last_step(fork(life, path, acks, step, at_a_time), acks)
         fork(verify, path, 1, count).result()
@@ -112,7 +113,9 @@ def test_two_processes_killed_at_random_leave_each_result_exactly_once(
     fork: Fork,
     scratch: Path,
 ) -> None:
-    path, chance, count = scratch / "store", random.Random(5), 150
+    path = scratch / "store"
+    chance = random.Random(5)
+    count = 150
     fork(fill, path, 4, count).result()
     workers = [fork(pipeline, path, at_a_time=2, until_end=False) for _ in range(2)]
     kills = 0

@@ -47,4 +47,5 @@ def test_an_expensive_comparison_is_refused(open_store: Callable[..., kafkalite.
         with pytest.raises(urllib.error.HTTPError) as refusal:
             register(SCHEMAS[kind][1])
         with refusal.value as response:
-            assert (response.code, b"too large to be compared" in response.read()) == (409, True)
+            assert response.code == 409
+            assert b"too large to be compared" in response.read()

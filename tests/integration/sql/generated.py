@@ -232,7 +232,8 @@ class Case:
             if self.rows and chance.random() < 0.2:
                 del value[chance.choice(list(value))]
             is_dead = bool(self.rows) and chance.random() < (0.25 if self.is_table else 0.1)
-            key, ms = f"k{chance.randrange(7)}", START_MS + 1500 * len(self.rows) - chance.randrange(9000)
+            key = f"k{chance.randrange(7)}"
+            ms = START_MS + 1500 * len(self.rows) - chance.randrange(9000)
             at = self.topic.append(None if is_dead else json.dumps(value).encode(), key=key.encode(), timestamp_ms=ms)
             position = {"_key": key, "_partition": at.partition, "_offset": at.offset, "ms": ms, "dead": is_dead}
             self.rows.append(position if is_dead else value | position)
@@ -253,7 +254,8 @@ class Case:
 def check_persistent(store: kafkalite.Store, seed: int) -> None:
     """Run a query with restarts at random points. After each, the target is the result over the consumed records."""
     case = Case(store, seed, is_persistent=True)
-    query, chance = case.query, case.chance
+    query = case.query
+    chance = case.chance
     kind = "TABLE" if case.is_table or query.groups is not None else "STREAM"
     statement = chance.choice(["INSERT INTO target {} {}", f"CREATE {kind} target {{}} AS {{}}"])
     statement = statement.format("WITH (on_error = 'skip')" * query.skips, query.streaming())
@@ -268,7 +270,8 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
         (group,) = store.admin.groups()
         if not (run.lag and query.is_final and case.topic.partition_count > 1):  # then windows close later
             ends = {partition.partition: partition.committed or 0 for partition in group.partitions}
-            actual, expected = case.applied(), case.expected(ends)
+            actual = case.applied()
+            expected = case.expected(ends)
             is_pending = run.lag and query.groups == [] and not run.counts["read"] and not actual
             assert is_pending or actual == expected, f"seed {seed}: {statement}\n{actual}\n{expected}"
         if not run.lag and not query.skips and chance.random() < 0.2:

@@ -47,7 +47,8 @@ def test_queries_and_arrow_return_what_the_file_returns(stores: Stores) -> None:
     ):
         assert list(remote.sql(query)) == list(local.sql(query)) != []
     first, second = (store.topic("orders").to_arrow().read_all().sort_by("n") for store in stores)
-    assert (first.num_rows, first) == (20, second)
+    assert first.num_rows == 20
+    assert first == second
     rows = remote.sql("SELECT n, name FROM orders JOIN items ON item = items._key EMIT CHANGES")
     assert sorted(islice(rows, 20)) == [(n, "rice" if n % 2 else "tea") for n in range(20)]
 

@@ -45,7 +45,8 @@ def test_a_query_may_be_created_before_its_source_has_records(store: kafkalite.S
     assert latest(store, "n") == {b"[]": {"items": 0}}
     add(store, 1, 2.5)
     run(store)
-    assert (latest(store, "n"), latest(store, "totals")[b"tea"]["total"]) == ({b"[]": {"items": 1}}, 3.5)
+    assert latest(store, "n") == {b"[]": {"items": 1}}
+    assert latest(store, "totals")[b"tea"]["total"] == 3.5
 
 
 def test_a_declaration_cannot_change_the_types_of_state(store: kafkalite.Store) -> None:
@@ -77,7 +78,8 @@ def test_a_query_that_has_read_nothing_can_change_freely(store: kafkalite.Store)
     store.sql(f"CREATE OR REPLACE {TOTALS}")
     add(store, 2)
     run(store)
-    assert (list(store.sql("SELECT item, total FROM totals")), len(store.admin.groups())) == ([("tea", 2)], 1)
+    assert list(store.sql("SELECT item, total FROM totals")) == [("tea", 2)]
+    assert len(store.admin.groups()) == 1
 
 
 @pytest.mark.parametrize(

@@ -126,7 +126,8 @@ def test_a_store_that_was_not_closed_is_not_read_without_the_permission_to_write
 @pytest.mark.needs("root", "nobody")
 def test_a_reader_without_locks_notices_a_writer(public_path: Path) -> None:
     filled(public_path)
-    opened, written = os.pipe(), os.pipe()
+    opened = os.pipe()
+    written = os.pipe()
 
     def look_twice() -> list[bytes | None]:
         with kafkalite.connect(public_path, read_only=True) as store:

@@ -81,7 +81,8 @@ def test_the_owner_replaces_an_index_that_belongs_to_root(home: Path, fork: Fork
 
 @pytest.mark.parametrize("name", ["s.klite", "s"])
 def test_two_users_of_a_group_share_a_store(home: Path, fork: Fork, name: str) -> None:
-    path, board = home / name, Board()
+    path = home / name
+    board = Board()
     fork(append, ANN, path).result()
     for entry in [path, *path.glob("*")]:
         os.chown(entry, -1, TEAM)

@@ -46,13 +46,15 @@ def fill_up(volume: Path) -> None:
 @in_mount_namespace
 def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[str, int]:
     mount_tmpfs(volume := tmp_path / "volume", "64000000")
-    path, chooser = volume / name, random.Random(seed)
+    path = volume / name
+    chooser = random.Random(seed)
     records = kept = kills = used = length = 0
     while records < megabytes * 10_000:
         with python(WRITER, path, str(BOUND)) as writer:
             for _ in range(chooser.randrange(1, 60)):
                 records, kept = map(int, writer.wait_for("").split())
-                used, length = max(used, shutil.disk_usage(volume).used), max(length, path.stat().st_size)
+                used = max(used, shutil.disk_usage(volume).used)
+                length = max(length, path.stat().st_size)
             time.sleep(chooser.random() / 10)
             writer.kill()
         kills += 1
@@ -61,7 +63,8 @@ def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[s
         assert [int(record.value) for record in store.topic("permanent").read()][:kept] == [*range(kept)]
         offsets = [record.offset for record in store.topic("readings").read()]
         assert offsets == [*range(offsets[0], offsets[-1] + 1)]
-        assert (len(offsets) > 90_000, offsets[-1] + 1 >= records) == (True, True)
+        assert len(offsets) > 90_000
+        assert offsets[-1] + 1 >= records
     return {"records": records, "kills": kills, "used": used, "length": length}
 
 
@@ -91,7 +94,8 @@ def test_segments_are_sized_by_the_free_space(tmp_path: Path, name: str) -> None
 def on_a_full_disk(tmp_path: Path, name: str, is_own: bool) -> None:
     mount_tmpfs(volume := tmp_path / "volume", "24m")
     with kafkalite.connect(volume / name) as store:
-        first, second = store.topic("first"), store.topic("second", key_index=True)
+        first = store.topic("first")
+        second = store.topic("second", key_index=True)
         for _ in range(3):
             first.append_many(MEGABYTE)
         if not is_own:

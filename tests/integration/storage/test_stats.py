@@ -31,5 +31,7 @@ def test_stats_count_all_processes(path: Path) -> None:
         assert after.batches - before.batches == 63
         assert before.flushes < after.flushes <= before.flushes + 61
         assert after.flush_seconds > before.flush_seconds
-        assert (after.topics, after.partitions, after.unpublished_bytes) == (1, 3, 0)
+        assert after.topics == 1
+        assert after.partitions == 3
+        assert after.unpublished_bytes == 0
         assert store.check().ok

@@ -137,7 +137,8 @@ class Round:
         self.counts["rounds"] += 1
 
     def step(self) -> None:
-        draw, who = self.random.random(), self.random.choice([*TRANSACTIONAL, "idempotent", "embedded"])
+        draw = self.random.random()
+        who = self.random.choice([*TRANSACTIONAL, "idempotent", "embedded"])
         if draw < 0.62:
             self.write(who, self.random.choice(TOPICS))
         elif draw < 0.80:
@@ -165,7 +166,8 @@ class Round:
     # Writers
 
     def write(self, who: str, name: str) -> None:
-        state, key = self.state, b"k%d" % self.random.randrange(5)
+        state = self.state
+        key = b"k%d" % self.random.randrange(5)
         self.serial += 1
         value = None if name == "table" and self.random.random() < 0.2 else b'{"n":%d}' % self.serial
         if who == "embedded":
@@ -177,7 +179,9 @@ class Round:
         self.counts["records"] += 1
 
     def produce(self, who: str, name: str, pair: Pair) -> None:
-        state, topic, is_transactional = self.state, engine_of(self.store).topic(name), who in TRANSACTIONAL
+        state = self.state
+        topic = engine_of(self.store).topic(name)
+        is_transactional = who in TRANSACTIONAL
         if is_transactional and who not in state.producers:
             self.claim(who)
         producer = state.producers[who][1:] if is_transactional else IDEMPOTENT
@@ -207,12 +211,14 @@ class Round:
 
     def update_counters(self) -> None:
         """Read two counters and write one, around a rival's write and maintenance. Only a stale read may conflict."""
-        chance, counters = self.updates, self.state.counters
+        chance = self.updates
+        counters = self.state.counters
         settings: dict[str, Any] = {"key_index": True, "cleanup_policy": "compact", "delete_retention_ms": 0}
         topic = self.store.topic("counters", key=str, value=kafkalite.optional(int), **settings)
         for _ in range(3):
             read, written, rival = (chance.choice("abcd") for _ in range(3))
-            before, rival_value = dict(counters), chance.choice([None, 1])
+            before = dict(counters)
+            rival_value = chance.choice([None, 1])
             is_stale = rival in (read, written) and (rival in counters or rival_value is not None)
             try:
                 with self.store.transaction() as transaction:
@@ -236,9 +242,12 @@ class Round:
 
     def update_events(self) -> None:
         """Append, merge and delete events, and compare every way to read them with the model."""
-        chance, state, topic = self.erasures, self.state, self.store.topic("events", key_index=True)
+        chance = self.erasures
+        state = self.state
+        topic = self.store.topic("events", key_index=True)
         for _ in range(12):
-            draw, key = chance.random(), chance.choice(EVENT_KEYS)
+            draw = chance.random()
+            key = chance.choice(EVENT_KEYS)
             values = by_key(state.events).get(key, [])
             assert [record.value for record in topic.read(key=key)] == values
             assert [record.value for record in topic.tail(2, key=key)] == values[-2:]
@@ -342,7 +351,8 @@ class Round:
 
     def check(self, name: str, pairs: list[Pair], *, is_whole: bool) -> None:
         """Compare what a reader has got with the model. Unless `is_whole`, the last records may be missing."""
-        actual, expected = by_key(pairs), by_key(self.committed(name))
+        actual = by_key(pairs)
+        expected = by_key(self.committed(name))
         assert {pair for pair in pairs if pair[1]} <= set(self.committed(name)), "a record is not committed"
         for key, values in expected.items():
             has = actual.get(key, [])
@@ -369,7 +379,8 @@ class Round:
 
     def fetch(self, name: str, number: int, positions: dict[int, int]) -> list[Pair]:
         """Fetch committed records as a Kafka client does, and advance the position."""
-        topic, pairs = engine_of(self.store).topic(name), list[Pair]()
+        topic = engine_of(self.store).topic(name)
+        pairs = list[Pair]()
         while True:
             fetch_range = FetchRange(topic, number, positions[number], self.pace.choice([1, 400, 10**6]))
             (got,) = self.logs.fetch([fetch_range], 10**7, reads_committed=True)
@@ -377,7 +388,8 @@ class Round:
                 raise got
             if not got.batches:
                 return pairs
-            aborted, hidden = sorted(got.aborted, key=lambda transaction: transaction.first_offset), set()
+            aborted = sorted(got.aborted, key=lambda transaction: transaction.first_offset)
+            hidden = set()
             for raw in got.batches:
                 header = envelope.parse(raw)
                 while aborted and aborted[0].first_offset <= header.last_offset:
@@ -402,7 +414,9 @@ class Round:
             assert all(isinstance(outcome, OffsetOutOfRangeError | UnknownPartitionError) for outcome in outcomes), (
                 outcomes
             )
-            state.positions, state.fetched, state.is_stale = {}, [], False
+            state.positions = {}
+            state.fetched = []
+            state.is_stale = False
             self.counts["resets of the assigned consumer"] += 1
         state.positions = state.positions or self.store.topic("log").beginning_offsets()
         for number in state.positions:
@@ -480,7 +494,8 @@ class Round:
             taken = member.take(
                 find, [(topic_state, 0) for topic_state in topics], *sizes, fills_batch=fetches % 2 == 0
             ).taken
-            fetches, idle = fetches - 1, 0 if taken else idle + 1
+            fetches = fetches - 1
+            idle = 0 if taken else idle + 1
             for place, fetched in taken.items():
                 acknowledge_type = AcknowledgeType.ACCEPT if self.pace.random() < 0.8 else AcknowledgeType.RELEASE
                 for columns in (batches.decode(memoryview(raw))[1] for raw in fetched.batches):

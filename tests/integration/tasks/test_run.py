@@ -83,18 +83,17 @@ def pool(directory: Path, *options: str) -> procs.Child:
 
 @pytest.mark.parametrize("concurrency", ["1", pytest.param("3", marks=pytest.mark.full)])
 def test_a_burst_finishes_what_it_can_and_reports_the_rest(shop: Any, tmp_path: Path, concurrency: str) -> None:
-    hung, crashed, unknown = (
-        shop.hang.enqueue(),
-        shop.crash.enqueue(),
-        declare(shop.app, lambda: 1, queue_name="new").enqueue(),
-    )
+    hung = shop.hang.enqueue()
+    crashed = shop.crash.enqueue()
+    unknown = declare(shop.app, lambda: 1, queue_name="new").enqueue()
     shop.chain.enqueue(2)
     shop.chain.using(run_after=timedelta(days=1)).enqueue(0)
     with pool(tmp_path, "--burst", "-w", "2", "--concurrency", concurrency) as command:
         command.succeed()
     log = "\n".join(command.complaints)
     assert shop.app.task_store.counts() == {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 3, "FAILED": 2}, log
-    assert (errors_of(hung)[-1], errors_of(crashed)) == ("TaskTimeoutError", ["WorkerLostError"] * 3)
+    assert errors_of(hung)[-1] == "TaskTimeoutError"
+    assert errors_of(crashed) == ["WorkerLostError"] * 3
     assert f"task job {unknown.id} is still READY" in log
     assert f"task shop.hang {hung.id} timed out" in log
     assert "offset" not in log
@@ -177,4 +176,5 @@ def test_a_worker_is_set_up_by_the_module_that_the_command_names(shop: Any, tmp_
     result = declare(shop.app, lambda: None).enqueue()
     with pool(tmp_path, "--burst", "--concurrency", "2") as command:
         command.succeed()
-    assert (result.get(0), result.id in (tmp_path / "log").read_text()) == (7, True)
+    assert result.get(0) == 7
+    assert result.id in (tmp_path / "log").read_text()

@@ -27,7 +27,8 @@ def test_only_the_record_that_kills_workers_becomes_a_dead_letter(
     fill(store, [b"bystander-1"], [poison], [b"bystander-2"])
     timeout = 1 if poison == b"block" else None
     status = run(store, handlers.concurrent, is_queue=is_queue, concurrency=3, job_timeout=timeout)
-    assert (list(letters(store)), set(values("handled"))) == ([poison], {"bystander-1", "bystander-2"})
+    assert list(letters(store)) == [poison]
+    assert set(values("handled")) == {"bystander-1", "bystander-2"}
     assert status.restarts == values("began").count(poison.decode()) >= 3
 
 
@@ -35,7 +36,9 @@ def test_only_the_record_that_kills_workers_becomes_a_dead_letter(
 def test_a_timeout_cancels_only_its_task(store: kafkalite.Store, is_queue: bool) -> None:
     fill(store, [b"hang"], [b"a", b"b"])
     status = run(store, handlers.concurrent, is_queue=is_queue, attempts=2, concurrency=2, job_timeout=0.5)
-    assert (values("canceled"), sorted(values("handled")), status.restarts) == (["hang"] * 2, ["a", "b"], 0)
+    assert values("canceled") == ["hang"] * 2
+    assert sorted(values("handled")) == ["a", "b"]
+    assert status.restarts == 0
     assert "a timeout after job_timeout=0.5 s" in letters(store)[b"hang"]
 
 
@@ -47,7 +50,8 @@ def test_an_awaitable_from_a_plain_function_stops_the_pool_and_keeps_the_record(
     with pytest.raises(WorkerError, match="returned an awaitable for 'jobs', partition 0, offset 0"):
         run(store, handlers.returns_a_coroutine, is_queue=is_queue, attempts=1)
     run(store, handlers.concurrent, is_queue=is_queue, attempts=1)
-    assert (values("handled"), letters(store)) == (["a"], {})
+    assert values("handled") == ["a"]
+    assert letters(store) == {}
 
 
 def test_the_locks_of_concurrent_jobs_are_renewed(store: kafkalite.Store, tmp_path: Path) -> None:
@@ -63,7 +67,9 @@ def test_each_worker_has_its_own_lifespan(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"b"], [b"c"])
     run(store, handlers.with_state, is_queue=False, workers=2, lifespan=handlers.lifespan)
     assert [value == pid for what, value, pid in events() if what == "handled"] == [True] * 3
-    assert (len(values("opened")), len(values("closed")), max(values("closed"))) == (2, 2, "3")
+    assert len(values("opened")) == 2
+    assert len(values("closed")) == 2
+    assert max(values("closed")) == "3"
 
 
 @both_kinds

@@ -18,7 +18,8 @@ __all__ = ["_event_directory", "store"]  # fixtures
 
 def test_a_revoked_partition_with_a_long_record_stops_no_other(store: kafkalite.Store, tmp_path: Path) -> None:
     topic = fill(store, [], [], [b"gate", b"after"], [])
-    group, other = store.consumer_group("g", topic), store.consumer_group("g", topic)
+    group = store.consumer_group("g", topic)
+    other = store.consumer_group("g", topic)
 
     def script() -> Any:
         while not values("began"):
@@ -41,7 +42,8 @@ def test_a_revoked_partition_with_a_long_record_stops_no_other(store: kafkalite.
         assert not deadline.passed(), "the pool has stalled"
         next(steps, None)
 
-    steps, deadline = script(), Deadline(PATIENCE_S)
+    steps = script()
+    deadline = Deadline(PATIENCE_S)
     pool.run(group, handlers.concurrent, concurrency=4, watch=watch, watch_seconds=0)
 
 

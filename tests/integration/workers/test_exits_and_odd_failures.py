@@ -20,7 +20,8 @@ __all__ = ["_event_directory", "store"]  # fixtures
 def test_a_thread_does_not_keep_a_crashed_worker_alive(store: kafkalite.Store) -> None:
     fill(store, [b"exit", b"a"])
     run(store, handlers.exits_with_a_thread, is_queue=True, attempts=1)
-    assert (values("handled"), values("atexit")) == (["a"], ["exit"])
+    assert values("handled") == ["a"]
+    assert values("atexit") == ["exit"]
 
 
 def test_several_tasks_exit_at_once(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
@@ -57,7 +58,8 @@ def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest
 def test_a_stop_interrupts_the_startup(store: kafkalite.Store, handler: Any, lifespan: Any) -> None:
     group = store.consumer_group("g", fill(store, [b"a"]))
     pool.run(group, handler, lifespan=lifespan, watch=lambda _: values("opened") and group.stop(), watch_seconds=0)
-    assert (len(values("closed")), values("began")) == (1, [])
+    assert len(values("closed")) == 1
+    assert values("began") == []
 
 
 def test_a_failed_background_task_is_named(store: kafkalite.Store) -> None:
@@ -98,7 +100,10 @@ def test_any_failure_of_any_record_becomes_a_dead_letter(store: kafkalite.Store,
     fill(store, [b"surrogate", b"mute", b"huge", b"later", largest, b"a"]).alter(retention_ms=3_600_000)
     status = run(store, handlers.odd_failures, is_queue=is_queue, attempts=2)
     dead = letters(store)
-    assert (values("handled"), status.restarts, len(dead), len(dead[b"huge"])) == (["a"], 0, 5, 4096)
+    assert values("handled") == ["a"]
+    assert status.restarts == 0
+    assert len(dead) == 5
+    assert len(dead[b"huge"]) == 4096
     assert dead[b"surrogate"].endswith("ValueError: ann \\ud83d")
     assert dead[b"mute"].endswith("with _MuteError")
     assert dead[b"later"].endswith("7200 s; the topic's retention would remove it before its next attempt")

@@ -36,7 +36,8 @@ def test_a_time_limit_is_reported_by_name_before_the_kill(
     store: kafkalite.Store, is_queue: bool, handler: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     fill(store, [b"a", b"slow"])
-    reported, names = [], set()
+    reported = []
+    names = set()
 
     def on_timeout(name: str, pid: int, stack: str) -> None:
         assert "in limited" in stack

@@ -64,7 +64,10 @@ def test_order_holds_in_each_partition_over_retries(store: kafkalite.Store) -> N
     status = pool.run(store.consumer_group("g", "jobs"), handlers.fail_twice_at_bad, backoff=0.01, until="end")
     assert values("began") == ["a", "bad", "bad", "bad", "c"]
     assert values("handled") == ["a", "bad", "c"]
-    assert (status.handled, status.retried, status.letters, status.restarts) == (3, 2, 0, 0)
+    assert status.handled == 3
+    assert status.retried == 2
+    assert status.letters == 0
+    assert status.restarts == 0
 
 
 def test_static_members_get_names_of_their_own(store: kafkalite.Store) -> None:
@@ -89,12 +92,10 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
     )
     assert values("began") == ["a", "bad", "bad", "c"]
     (letter,) = store.topic("dead").read()
-    assert (letter.key, letter.value, letter.timestamp_ms > 123, letter.headers[0]) == (
-        b"k",
-        b"bad",
-        True,
-        ("trace", b"\x00\xff"),
-    )
+    assert letter.key == b"k"
+    assert letter.value == b"bad"
+    assert letter.timestamp_ms > 123
+    assert letter.headers[0] == ("trace", b"\x00\xff")
     letter_headers = headers(letter)
     assert "in fail_at_bad" in letter_headers.pop("traceback")
     assert letter_headers == {
@@ -102,7 +103,8 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
         "message": "failed 2 times, most recently with ValueError: this one is bad",
     }  # fmt: skip
     assert committed(store) == [3]
-    assert (status.handled, status.letters) == (2, 1)
+    assert status.handled == 2
+    assert status.letters == 1
 
 
 @pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
@@ -112,7 +114,8 @@ def test_both_kinds_of_group_take_the_same_retry_options(store: kafkalite.Store,
     group.run(handlers.fail_at_bad, retries=2, backoff=0.01, dead_letter="dead", until="end")
     assert values("began") == ["bad"] * 3
     (letter,) = store.topic("dead").read()
-    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "3")
+    assert letter.value == b"bad"
+    assert headers(letter)["delivery.count"] == "3"
     assert list(store.topic("overridden").read()) == []
 
 
@@ -169,9 +172,13 @@ def test_share_group_redelivers_a_failed_record_and_then_archives_it(store: kafk
     status = pool.run(group, handlers.fail_at_bad, backoff=0.1, until="end")
     assert values("began") == ["a", "bad", "c", "bad"]  # the others continue
     (letter,) = store.topic("dead").read()
-    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
+    assert letter.value == b"bad"
+    assert headers(letter)["delivery.count"] == "2"
     assert headers(letter)["message"] == "failed at delivery 2 of 2 with ValueError: this one is bad"
-    assert (status.handled, status.retried, status.letters, status.restarts) == (2, 1, 1, 0)
+    assert status.handled == 2
+    assert status.retried == 1
+    assert status.letters == 1
+    assert status.restarts == 0
     assert backlog(describe_group(engine_of(store), "g")) == 0
 
 
@@ -266,7 +273,8 @@ def test_worker_killed_between_records_is_restarted(store: kafkalite.Store) -> N
             group.stop()
 
     status = pool.run(group, handlers.handle, watch=watch)
-    assert (values("handled"), status.restarts) == (["a", "b"], 1)
+    assert values("handled") == ["a", "b"]
+    assert status.restarts == 1
 
 
 @pytest.mark.full
@@ -287,7 +295,8 @@ def test_killed_workers_lose_nothing_and_repeat_at_most_the_in_flight_record(sto
     handled_counts = Counter(values("handled"))
     assert sorted(handled_counts) == sorted(f"{number}-{at}" for number in range(4) for at in range(150))
     assert handled_counts.total() - len(handled_counts) <= len(killed)
-    assert (status.restarts, committed(store)) == (len(killed), [150] * 4)
+    assert status.restarts == len(killed)
+    assert committed(store) == [150] * 4
 
 
 @pytest.mark.full
@@ -295,9 +304,11 @@ def test_record_that_kills_its_workers_is_archived_by_the_share_group(store: kaf
     fill(store, [b"bad", b"b"])
     group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
     status = pool.run(group, handlers.die_of_bad, until="end")
-    assert (values("began").count("bad"), values("handled")) == (2, ["b"])
+    assert values("began").count("bad") == 2
+    assert values("handled") == ["b"]
     assert [letter.value for letter in store.topic("dead").read()] == [b"bad"]
-    assert (status.letters, status.restarts) == (1, 2)
+    assert status.letters == 1
+    assert status.restarts == 2
 
 
 def test_stop_finishes_and_confirms_the_in_flight_record(store: kafkalite.Store, tmp_path: Path) -> None:
@@ -313,7 +324,9 @@ def test_stop_finishes_and_confirms_the_in_flight_record(store: kafkalite.Store,
     until(lambda: values("began") == ["a"])
     group.stop()
     thread.join(PATIENCE_S)
-    assert (values("began"), values("handled"), committed(store)) == (["a"], ["a"], [1])
+    assert values("began") == ["a"]
+    assert values("handled") == ["a"]
+    assert committed(store) == [1]
 
 
 def test_sigterm_finishes_the_in_flight_record_of_a_share_group(store: kafkalite.Store, tmp_path: Path) -> None:
@@ -328,7 +341,9 @@ def test_sigterm_finishes_the_in_flight_record_of_a_share_group(store: kafkalite
 
     pool.run(store.share_group("g", "jobs"), handlers.wait_for_release, watch=watch)
     (partition,) = describe_group(engine_of(store), "g").partitions
-    assert (values("handled"), partition.committed, partition.lag) == (["a"], 1, 1)
+    assert values("handled") == ["a"]
+    assert partition.committed == 1
+    assert partition.lag == 1
 
 
 @pytest.mark.matrix
@@ -347,7 +362,8 @@ def test_first_signal_finishes_the_in_flight_record(
             signal.raise_signal(number)
 
     pool.run(store.consumer_group("g", "jobs"), handlers.wait_for_release, watch=watch)
-    assert (values("handled"), committed(store)) == (["a"], [1])
+    assert values("handled") == ["a"]
+    assert committed(store) == [1]
     assert signal.getsignal(number) is before
 
 

@@ -69,9 +69,11 @@ def test_a_timeout_counts_as_a_try_and_is_logged(
     else:
         group = store.consumer_group("g", "jobs")
         group.run(handlers.hang_at_bad, retries=1, backoff=0, job_timeout=1, dead_letter="dead", until="end")
-    assert (sorted(values("began")), values("handled")) == (["bad", "bad", "c"], ["c"])
+    assert sorted(values("began")) == ["bad", "bad", "c"]
+    assert values("handled") == ["c"]
     (letter,) = store.topic("dead").read()
-    assert (letter.value, headers(letter)["delivery.count"]) == (b"bad", "2")
+    assert letter.value == b"bad"
+    assert headers(letter)["delivery.count"] == "2"
     assert caplog.text.count("'jobs', partition 0, offset 0 timed out after job_timeout=1 s") == 2
 
 

@@ -85,17 +85,21 @@ def test_what_is_counted_apart_stays_apart() -> None:
     with ledger.isolated() as mine:
         ledger.fault("append", 1, "EIO")
         ledger.lost(2)
-    assert (len(mine.faults), mine.results["lost"]) == (1, 2)
-    assert (len(ledger.faults), ledger.results["lost"]) == (0, 0)
+    assert len(mine.faults) == 1
+    assert mine.results["lost"] == 2
+    assert len(ledger.faults) == 0
+    assert ledger.results["lost"] == 0
 
 
 def test_the_same_fault_of_two_workers_counts_once() -> None:
-    first, second = Ledger(), Ledger()
+    first = Ledger()
+    second = Ledger()
     for ledger in (first, second):
         ledger.fault("append", 1, "EIO")
         ledger.acknowledged(1)
     first.add(second.dump())
-    assert (len(first.faults), first.results["acknowledged"]) == (1, 2)
+    assert len(first.faults) == 1
+    assert first.results["acknowledged"] == 2
 
 
 def test_a_whole_run_prints_the_line_and_passes_at_the_floor(suite: pytest.Pytester) -> None:

@@ -9,13 +9,15 @@ from tests.kit.manual_clock import PATIENCE_S, ManualClock
 
 
 def test_tasks_run_at_their_time_and_only_when_the_clock_advances() -> None:
-    manual, ran = ManualClock(), []
+    manual = ManualClock()
+    ran = []
     with manual.installed():
         start = clock.now_ms()
         for seconds in (2, 0, 1):
             background.after(seconds, lambda: ran.append(clock.now_ms() - start))
         time.sleep(0.05)
-        assert (ran, clock.now_ms()) == ([], start)
+        assert ran == []
+        assert clock.now_ms() == start
         manual.advance(1.999)
         assert ran == [0, 1000]
         manual.jump(5)

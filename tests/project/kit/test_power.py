@@ -74,7 +74,8 @@ def test_what_was_not_flushed_is_lost_or_kept() -> None:
 def test_a_write_is_torn_between_sectors_never_within() -> None:
     simulated_disk = a_disk(write(0, b"n" * 3 * SECTOR), data=b"o" * 3 * SECTOR)
     left = {content(simulated_disk, Outcome("torn", 0.5, seed=seed)) for seed in range(100)}
-    old, new = b"o" * SECTOR, b"n" * SECTOR
+    old = b"o" * SECTOR
+    new = b"n" * SECTOR
     assert left == {a + b + c for a in (old, new) for b in (old, new) for c in (old, new)}
 
 
@@ -300,14 +301,16 @@ def test_the_changes_of_a_store_are_all_there_is_on_its_disk(tmp_path: Path, nam
 
 
 def test_an_image_comes_back_as_it_was_under_another_boot(tmp_path: Path) -> None:
-    root, place = tmp_path / "root", tmp_path / "place"
+    root = tmp_path / "root"
+    place = tmp_path / "place"
     root.mkdir()
     place.mkdir()
     (place / "left over").write_bytes(b"x")
     with Machine(root) as machine:
         store = kafkalite.connect(root / "s")
         store.topic("t").append(b"value")
-        image, boot = machine.image(), disk.boot_id()
+        image = machine.image()
+        boot = disk.boot_id()
         identity = disk.path_identity(root / "s" / "superblock")
         store.close()
     with Machine(place, image, boot=1) as again:

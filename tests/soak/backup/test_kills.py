@@ -75,7 +75,9 @@ def run_and_kill(path: Path, url: str, number: int, draw: random.Random) -> tupl
 
 
 def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: Path, seed: int) -> None:
-    draw, url, history = random.Random(seed), f"{BUCKET}/kills", list[bytes]()
+    draw = random.Random(seed)
+    url = f"{BUCKET}/kills"
+    history = list[bytes]()
     lost_seconds = []
     reported_commits = 0
     path = tmp_path / "host" / "shop.klite"
@@ -112,8 +114,10 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
 
 def test_the_server_refuses_a_second_put_and_wrong_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bucket = Bucket(f"{BUCKET}/once")
-    assert [bucket.create("name", b"first"), bucket.create("name", b"second")] == [True, False]
-    assert [bucket.get("name"), bucket.get("other")] == [b"first", None]
+    assert bucket.create("name", b"first") is True
+    assert bucket.create("name", b"second") is False
+    assert bucket.get("name") == b"first"
+    assert bucket.get("other") is None
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
     with kafkalite.connect(tmp_path / "shop.klite") as store, pytest.raises(AuthenticationError) as caught:
         Uploader(store, bucket.url).start()

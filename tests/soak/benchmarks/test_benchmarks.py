@@ -22,7 +22,8 @@ def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) ->
 @pytest.mark.parametrize("django", [pytest.param(False, marks=pytest.mark.needs("redis-server")), True])
 def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path, django: bool) -> None:
     mark, measured = (jobs.DJANGO_MARK, queues.DJANGO_QUEUES) if django else (jobs.MARK, queues.QUEUES)
-    page, stores = tmp_path / "page.md", tmp_path / "stores"
+    page = tmp_path / "page.md"
+    stores = tmp_path / "stores"
     page.write_text((jobs.PROJECT / "docs" / "benchmarks.md").read_text("utf-8"), "utf-8")
     stores.mkdir()
     sizes = ["--rounds", "1", "--backlog", "20", "--samples", "5", *["--django"] * django]

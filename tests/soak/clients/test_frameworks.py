@@ -38,7 +38,8 @@ def compiled(name: str, home: Path) -> list[str]:
 
 
 def test_flink_copies_exactly_once_while_the_server_is_killed_twice(tmp_path: Path) -> None:
-    path, port = tmp_path / "s.klite", reserve_port()
+    path = tmp_path / "s.klite"
+    port = reserve_port()
     serve = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port)]
     serve += ["-c", "transaction.max.timeout.ms=3600000"]
     job = [*compiled("Flink", tmp_path), f"127.0.0.1:{port}", "input", "output"]

@@ -148,7 +148,9 @@ def judge(events: Log, copies: Log, said: list[tuple[str, list[str]]]) -> tuple[
 
 
 def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
-    path, chance, begin = tmp_path / "s.klite", random.Random(seed), time.monotonic()
+    path = tmp_path / "s.klite"
+    chance = random.Random(seed)
+    begin = time.monotonic()
     with kafkalite.connect(path) as store:
         for name in (EVENTS, COPIES):
             store.topic(name, partitions=PARTITIONS)
@@ -163,7 +165,8 @@ def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
             for name in ("transactor", "other-transactor"):  # the new claim aborts what they left
                 with store.producer(transactional_id=name) as producer, producer.transaction() as transaction:
                     transaction.send(EVENTS, f"end of {name}".encode())
-            events, ends = Log(store, EVENTS), time.monotonic() + PATIENCE_S
+            events = Log(store, EVENTS)
+            ends = time.monotonic() + PATIENCE_S
             while len(Log(store, COPIES)) < len(events) and time.monotonic() < ends:
                 processes.start_absent()
                 time.sleep(0.5)

@@ -35,7 +35,8 @@ class Machine:
 
     def __init__(self, directory: Path) -> None:
         self.kafka = reserve_port(3)
-        self.http, self.web = self.kafka + 1, self.kafka + 2
+        self.http = self.kafka + 1
+        self.web = self.kafka + 2
         self._changes = {
             "/opt/kafkalite/bin/": "", "/etc/kafkalite": directory, "/var/lib/kafkalite": directory,
             "kafkalite:9092": f"127.0.0.1:{self.kafka}", "9092": self.kafka, "9308": self.http, "8000": self.web,
@@ -152,7 +153,8 @@ def test_the_unit_is_valid_and_its_command_serves(tmp_path: Path) -> None:
     text = (DEPLOY / "kafkalite.service").read_text()
     (tmp_path / "kafkalite.service").write_text(text.replace("/opt/kafkalite/bin/kafkalite", sys.executable))
     assert "kafkalite.service" not in output_of("systemd-analyze", "verify", tmp_path / "kafkalite.service")
-    unit, machine = configparser.ConfigParser(strict=False), Machine(tmp_path)
+    unit = configparser.ConfigParser(strict=False)
+    machine = Machine(tmp_path)
     unit.read_string(text)
     command = shlex.split(unit["Service"]["ExecStart"])
     with machine.start(command, {}) as server:

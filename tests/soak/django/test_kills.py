@@ -82,11 +82,14 @@ def checked_outcomes(
     outcomes: Counter[str] = Counter()
     for number, result in enumerate(enqueued):
         result.refresh()
-        action, errors, times = result.args[0], errors_of(result), runs[number]
+        action = result.args[0]
+        errors = errors_of(result)
+        times = runs[number]
         own = [error for error in errors if error not in (WorkerLostError, RetryAfter)]
         reruns = backend.task_store.get(result.id).reruns
         if result.id in canceled:
-            assert (result.status, own) == ("FAILED", [TaskCanceledError])
+            assert result.status == "FAILED"
+            assert own == [TaskCanceledError]
             # A task that was RUNNING may reach its first line after the cancellation, but never after it is FAILED.
             assert all(time < result.finished_at for time in times)
             assert not times or result.last_attempted_at < canceled[result.id]
@@ -95,9 +98,13 @@ def checked_outcomes(
             else:
                 assert not times or action in ("retry", "defer") or result.errors[:-1] or reruns
         elif action == "fail":
-            assert (result.status, own, bool(times)) == ("FAILED", [ValueError], True)
+            assert result.status == "FAILED"
+            assert own == [ValueError]
+            assert bool(times) is True
         else:
-            assert (result.return_value, own, bool(times)) == (number, [], True)
+            assert result.return_value == number
+            assert own == []
+            assert bool(times) is True
         assert len(times) <= result.attempts + reruns, "it ran again without a recorded reason"
         assert all(time >= (result.task.run_after or time) - timedelta(milliseconds=1) for time in times)
         outcomes.update(["canceled" if result.id in canceled else result.status.value])
@@ -107,11 +114,13 @@ def checked_outcomes(
 
 @pytest.mark.needs("signals")
 def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -> None:
-    rng, starts = random.Random(seed), procs.AckFile(tmp_path / "starts")
+    rng = random.Random(seed)
+    starts = procs.AckFile(tmp_path / "starts")
     write_project(tmp_path, setting := tasks_setting(tmp_path / "tasks.klite", MAX_LOST_WORKERS=10))
     enqueued: list[Any] = []
     canceled: dict[str, datetime] = {}
-    refused, victims = 0, rng.choices(["worker", "supervisor", "all"], [2, 1, 1], k=KILLS)
+    refused = 0
+    victims = rng.choices(["worker", "supervisor", "all"], [2, 1, 1], k=KILLS)
 
     def enqueue(action: str, delay: float | None) -> None:
         task = act.using(
@@ -121,7 +130,8 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
         enqueued.append(task.enqueue(action, len(enqueued), str(starts.path)))
 
     with configured(setting) as backend:
-        pool, store = Pool(tmp_path, starts), backend.task_store.store
+        pool = Pool(tmp_path, starts)
+        store = backend.task_store.store
         try:
             for victim in victims:
                 for action in rng.choices(list(ACTIONS), list(ACTIONS.values()), k=TASKS_PER_KILL):

@@ -193,7 +193,8 @@ def test_the_examples_of_the_guide_run_unchanged(source: Path, tmp_path: Path, s
             "class double_dictionary:\n    enqueue = lambda key: wait(real.enqueue(key), 'SUCCESSFUL', 'FAILED')"
         )
         status, trace = run(at_once + session)
-        assert (status, "unhashable type: 'list'" in trace) == ("FAILED", True)
+        assert status == "FAILED"
+        assert "unhashable type: 'list'" in trace
 
         thing = "from guide.thing import *\nfrom django.db import transaction\nThing.objects.all().delete()\n"
         for count, code in enumerate([early, guide.take("transaction.on_commit(")], 1):

@@ -94,7 +94,8 @@ def debezium(database: str, bootstrap: str, directory: Path, monkeypatch: pytest
     project = Path(change_capture.__file__).with_name("pom.xml").read_text()
     cache = Path(os.environ.get(apache_kafka.VARIABLE) or directory / "jars")
     jars = apache_kafka.fetched(cache / f"ecosystem-{zlib.crc32(project.encode()):08x}", project)
-    port, settings = reserve_port(), directory / "worker.properties"
+    port = reserve_port()
+    settings = directory / "worker.properties"
     monkeypatch.setattr(change_capture, "REST", f"http://127.0.0.1:{port}")
     settings.write_text(change_capture.WORKER.format(bootstrap=bootstrap, rest=change_capture.REST))
     command = ["java", "-cp", f"{jars}/*", "org.apache.kafka.connect.cli.ConnectDistributed", str(settings)]
@@ -184,7 +185,8 @@ def test_tables_equal_postgres_after_twenty_kills(
     tmp_path: Path, open_to_all: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Runners alternate between the file and the server. Only a kill in the middle of a backlog counts."""
-    path, delays = tmp_path / "shop.klite", random.Random(0)
+    path = tmp_path / "shop.klite"
+    delays = random.Random(0)
     with postgres(open_to_all) as database, kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
 
         def customers(name: str) -> set[str]:

@@ -48,7 +48,8 @@ def test_every_page_ends_with_the_exact_text(tmp_path: Path, seed: int) -> None:
         streams = store.topic("streams", value=kafkalite.JSON)
 
         def wait_for_all_streams() -> None:
-            start, began = streams.end_offsets(), time.monotonic()
+            start = streams.end_offsets()
+            began = time.monotonic()
             writing = set()
             for record in streams.read(start=start, until=None, timeout=60):
                 writing.add(record.key)

@@ -192,7 +192,8 @@ def test_the_guide_is_the_example_and_equals_duckdb(python: Path, expected: Resu
 
 @pytest.mark.parametrize("state", ["kept", "deleted"])
 def test_results_equal_duckdb_after_kills(state: str, python: Path, expected: Results, seed: int) -> None:
-    rng, offsets = random.Random(seed), [0]
+    rng = random.Random(seed)
+    offsets = [0]
 
     def kill_before(method: str, call: int) -> None:
         run(python, "-c", KILLED_PIPELINE, method, str(call), status=-signal.SIGKILL)

@@ -36,7 +36,8 @@ def test_an_example_runs_and_leaves_no_broker(
         command, cwd=tmp_path / folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
         env=os.environ | {"PATH": path, "PYTHONPATH": str(Path(kafkalite.__file__).parents[1])},
     )  # fmt: skip
-    assert (done.returncode, printed in done.stdout) == (status, True), done.stdout
+    assert done.returncode == status, done.stdout
+    assert printed in done.stdout, done.stdout
     (store,) = SERVED.findall(done.stdout)
     assert not Path(store).exists()
 

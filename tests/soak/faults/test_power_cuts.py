@@ -53,7 +53,8 @@ def test_random_scenarios_survive_random_power_cuts(workshop: Path, monkeypatch:
         monkeypatch.setattr(segment, "FIRST_SIZE", draw.choice((4096, SMALL_SEGMENT, 1 << 16, 1 << 19)))
         steps = [draw.randrange(2**32) for _ in range(draw.randrange(5, 25))]
         root = workshop / f"machine {round_number}"
-        layout, durability = draw.choice(LAYOUTS), draw.choice(DURABILITIES)
+        layout = draw.choice(LAYOUTS)
+        durability = draw.choice(DURABILITIES)
         recording = record(
             root / layout, root, lambda scribe, steps=steps: at_random(scribe, steps), durability=durability
         )

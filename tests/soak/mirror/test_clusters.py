@@ -78,7 +78,9 @@ def test_extreme_settings_are_copied(
 def test_round_trip_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
     """A file into Apache Kafka, and from there into a new file, while a program writes, and both mirrors are killed."""
     draw = random.Random(seed)
-    source, cluster, back = tmp_path / "shop.klite", f"kafka://{broker}", tmp_path / "back"
+    source = tmp_path / "shop.klite"
+    cluster = f"kafka://{broker}"
+    back = tmp_path / "back"
     with kafkalite.connect(source) as store:
         store.topic("orders", partitions=3)
         store.topic("users", partitions=2)

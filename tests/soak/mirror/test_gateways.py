@@ -64,9 +64,11 @@ def committed(bootstrap: str) -> dict[tuple[str, int], list[int]]:
 
 
 def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
-    draw, port = random.Random(seed), reserve_port()
+    draw = random.Random(seed)
+    port = reserve_port()
     bootstrap, (command,) = f"127.0.0.1:{port}", formatted(tmp_path, [port])
-    url, paths = f"kafka://{bootstrap}", {site: tmp_path / site / "gateway.klite" for site in PARTITIONS}
+    url = f"kafka://{bootstrap}"
+    paths = {site: tmp_path / site / "gateway.klite" for site in PARTITIONS}
     for site, path in paths.items():
         path.parent.mkdir()
         with kafkalite.connect(path, max_store_bytes=200_000_000) as store:
@@ -80,7 +82,8 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
         def wait_for_records() -> None:
             """Each mirror is still running, and commits more records."""
             for child in mirrors.values():
-                before, deadline = max(map(int, child.lines), default=0), time.monotonic() + 240
+                before = max(map(int, child.lines), default=0)
+                deadline = time.monotonic() + 240
                 while max(map(int, child.lines), default=0) == before:
                     assert child.is_running(), child.complaints
                     assert time.monotonic() < deadline

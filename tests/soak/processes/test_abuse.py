@@ -121,7 +121,8 @@ def _own_bytes(pid: int) -> int:
 def finish(path: Path, notes: Path) -> dict[str, int]:
     """Consume, share and copy what is left; returns figures."""
     with kafkalite.connect(path) as store:
-        topic, target = store.topic(history.TOPIC), store.topic(abuse.COPY)
+        topic = store.topic(history.TOPIC)
+        target = store.topic(abuse.COPY)
         everything = {(partition, offset) for partition, end in topic.end_offsets().items() for offset in range(end)}
         with store.consumer_group("consumers", [topic]) as group:
             consumed = [

@@ -107,7 +107,8 @@ class Stalls:
 
     def __init__(self, seed: int, folder: Path) -> None:
         self.counts = Counter[str]()
-        self._seed, self._path = seed, folder / "shop.klite"
+        self._seed = seed
+        self._path = folder / "shop.klite"
         self._is_stalling = self._is_running = True
         self._committed: list[int] = []
         self._written = self._acknowledged = self._mirrored = 0

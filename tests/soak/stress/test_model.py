@@ -30,7 +30,8 @@ def resources(folder: Path) -> dict[str, int]:
 @pytest.mark.timeout(SECONDS + 600)
 @pytest.mark.usefixtures("small_chunks")
 def test_no_reader_loses_or_repeats_a_record(seed: int, tmp_path: Path) -> None:
-    counts, folder = Counter[str](), tmp_path / "round"
+    counts = Counter[str]()
+    folder = tmp_path / "round"
     end = time.monotonic() + SECONDS
     first = None
     while first is None or time.monotonic() < end:

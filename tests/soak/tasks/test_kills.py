@@ -148,8 +148,11 @@ def bank(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
 @pytest.mark.needs("signals")
 def test_each_step_happens_once(bank: Any, seed: int) -> None:
-    rng, app = random.Random(seed), bank.app
-    firsts, indexed, canceled = list[str](), list[tuple[int, str]](), set[str]()
+    rng = random.Random(seed)
+    app = bank.app
+    firsts = list[str]()
+    indexed = list[tuple[int, str]]()
+    canceled = set[str]()
     port = reserve_port()
     serve = [*KAFKALITE, "serve", app.store.location, "--port", str(port)]
 

@@ -60,14 +60,16 @@ def lookup(request: pytest.FixtureRequest, topic: Any) -> Lookup:
 
 
 def in_c(call: Lookup, kind: str = "lookups") -> Any:
-    before, result = accepted(kind), call()
+    before = accepted(kind)
+    result = call()
     assert accepted(kind) > before
     return result
 
 
 def after_mapping(action: Callable[[], object]) -> Any:
     """Return a context in which the first read of the journal is preceded by an action."""
-    actions, original = [action], Journal._checked
+    actions = [action]
+    original = Journal._checked
 
     def checked(journal: Journal, position: int) -> Any:
         mapped = original(journal, position)
@@ -80,7 +82,8 @@ def after_mapping(action: Callable[[], object]) -> Any:
 
 @pytest.mark.parametrize(("partitions", "policy"), [(1, "delete"), (3, "delete"), (2, "compact,delete")])
 def test_random_stores(store: Store, seed: int, partitions: int, policy: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance, before = random.Random(seed), accelerator.c.counts()
+    chance = random.Random(seed)
+    before = accelerator.c.counts()
     topic = store.topic("t", partitions=partitions, key_index=True, retention_ms=-1, cleanup_policy=policy)
     handles: list[Any] = [topic, store.topic("t", value=str)]
     for _ in range(40):
@@ -135,7 +138,8 @@ def test_calls_do_not_grow_with_the_records(store: Store, topic: Any) -> None:
 
 def test_a_lookup_holds_the_lock_and_uses_the_current_begin(store: Store, lookup: Lookup) -> None:
     engine_of(store).compact_index()
-    opened, held = engine_of(store).index, list[bool]()
+    opened = engine_of(store).index
+    held = list[bool]()
 
     def begin(original: Any = opened.begin) -> Any:
         held.append(lifecycle.is_own(opened.reading))
@@ -143,7 +147,8 @@ def test_a_lookup_holds_the_lock_and_uses_the_current_begin(store: Store, lookup
 
     with mock.patch.object(opened, "begin", begin):
         assert in_c(lookup).value == b"c"
-    assert (held, opened._readers()) == ([True], [])
+    assert held == [True]
+    assert opened._readers() == []
 
 
 def test_unpublished_records_are_hidden_or_flushed(topic: Any) -> None:
@@ -221,7 +226,8 @@ def test_a_truncated_file(store: Store, lookup: Lookup) -> None:
 
 
 def test_a_read_is_discarded_if_a_segment_changes_meanwhile(store: Store, lookup: Lookup) -> None:
-    changes, declined = engine_of(store).journal.segments.changes, accelerator.c.counts()["lookups"][1]
+    changes = engine_of(store).journal.segments.changes
+    declined = accelerator.c.counts()["lookups"][1]
     with after_mapping(lambda: changes.__setitem__(0, changes[0] + 1)):
         assert lookup().value == b"c"
     assert accelerator.c.counts()["lookups"][1] == declined + 1

@@ -9,7 +9,8 @@ from kafkalite.system.loop.threads import Threads
 
 def test_batches_are_limited_and_each_item_has_its_own_outcome() -> None:
     batches: list[list[int]] = []
-    refused, broken = ValueError("item 1"), OSError("batch of item 3")
+    refused = ValueError("item 1")
+    broken = OSError("batch of item 3")
 
     def process(items: Sequence[int]) -> list[int | BaseException]:
         batches.append(list(items))

@@ -87,7 +87,8 @@ async def test_break_confirms_nothing_and_commit_includes_the_in_flight_record(p
 @in_loop
 async def test_callbacks_of_many_groups_may_all_wait_for_a_commit_at_once(path: Path) -> None:
     async with aio.connect(path) as store:
-        topic, told = await store.topic("t", value=int), await store.topic("told", value=str)
+        topic = await store.topic("t", value=int)
+        told = await store.topic("told", value=str)
         await topic.append(1)
 
         async def on_assigned(group: aio.ConsumerGroup[Any, Any], _: object) -> None:
@@ -183,7 +184,8 @@ async def test_records_fetched_for_a_canceled_task_are_redelivered(path: Path) -
         await topic.append_many(range(5))
         for kind in ("records", "poll", "batches"):
             async with store.consumer_group(kind, [topic]) as group:
-                records, batches = aiter(group), group.batches()
+                records = aiter(group)
+                batches = group.batches()
                 name = "_next_run" if kind == "records" else "_next_batch"
                 with _slow(group, name) as (has_taken, go_on):
                     task = asyncio.create_task(_take(kind, group, records, batches))
@@ -198,7 +200,8 @@ async def test_records_fetched_for_a_canceled_task_are_redelivered(path: Path) -
 @contextmanager
 def _slow(group: aio.ConsumerGroup[bytes, int], name: str) -> Iterator[tuple[threading.Event, threading.Event]]:
     """A member whose thread takes something in hand, and then takes its time."""
-    has_taken, go_on = threading.Event(), threading.Event()
+    has_taken = threading.Event()
+    go_on = threading.Event()
     take = getattr(group._sync, name)
 
     def slow(*arguments: Any, **named: Any) -> Any:

@@ -108,7 +108,9 @@ async def test_a_follower_follows_partitions_that_are_added(path: Path, monkeypa
             await turns(10)
             metadata = await topic.append(b"new", partition=count - 1)
             record = await waiting
-            assert (record.partition, record.offset, record.value) == (metadata.partition, 0, b"new")
+            assert record.partition == metadata.partition
+            assert record.offset == 0
+            assert record.value == b"new"
         with pytest.raises(InvalidPartitionsError):
             await topic.alter(partitions=5)
         assert set(await topic.end_offsets()) == set(range(5))

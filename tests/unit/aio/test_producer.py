@@ -111,7 +111,8 @@ async def test_appends_of_many_tasks_share_a_commit_and_each_has_its_own_outcome
         ] == list(range(21))
         conflict, unknown, many = outcomes[21:]
         assert isinstance(conflict, OffsetConflictError)
-        assert (conflict.expected, conflict.actual) == (20, 21)
+        assert conflict.expected == 20
+        assert conflict.actual == 21
         assert isinstance(unknown, UnknownTopicError)
         assert many == {0: range(21, 23)}
         assert sum(commits.sizes) == 23
@@ -126,10 +127,12 @@ async def test_append_many_gives_the_offsets_of_each_partition(path: Path) -> No
         assert await topic.append_many([b"1", b"2"], partition=1, timestamps_ms=[5, 6]) == {1: range(2)}
         assert await topic.append_many([b"3"], partition=1, keys=[b"k"], headers=[{"h": b"v"}]) == {1: range(2, 3)}
         [last] = [record async for record in topic.read(1, start=2)]
-        assert (last.key, last.headers) == (b"k", (("h", b"v"),))
+        assert last.key == b"k"
+        assert last.headers == (("h", b"v"),)
         assert [record.timestamp_ms async for record in topic.read(1, until=2)] == [5, 6]
         metadata = await topic.append(b"4", key=b"k", timestamp_ms=9, headers=[("h", None)])
-        assert (metadata.topic, metadata.timestamp_ms) == ("t", 9)
+        assert metadata.topic == "t"
+        assert metadata.timestamp_ms == 9
 
 
 @in_loop
@@ -378,7 +381,8 @@ async def test_cancellation_at_any_iteration_loses_and_duplicates_nothing(path: 
     """What a task was told it sent is there, once; what it began and was not told is there at most once."""
     choose = random.Random(seed)
     async with opened(path, partitions=2) as (store, topic), store.producer() as producer:
-        told, began = [], []
+        told = []
+        began = []
         for number in range(200):
             value = b"%d" % number
             work: Any = producer.send(topic, value) if choose.random() < 0.5 else topic.append(value)

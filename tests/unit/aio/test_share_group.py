@@ -123,7 +123,8 @@ async def test_released_record_reaches_a_waiting_member_after_its_delay(path: Pa
             records = aiter(group)
             group.release(await anext(records), delay=0.05)
             again = await anext(records)
-            assert (again.value, again.delivery_count) == (1, 2)
+            assert again.value == 1
+            assert again.delivery_count == 2
 
 
 @in_loop
@@ -221,7 +222,8 @@ async def test_records_acquired_for_a_canceled_task_are_returned_immediately(pat
 @contextmanager
 def _slow(group: aio.ShareGroup[bytes, int]) -> Iterator[tuple[threading.Event, threading.Event]]:
     """A member whose thread acquires something, and then takes its time."""
-    has_acquired, go_on = threading.Event(), threading.Event()
+    has_acquired = threading.Event()
+    go_on = threading.Event()
     assert group._sync is not None
     member = group._sync._acquisitions
     fetch = member.fetch
@@ -278,7 +280,8 @@ async def test_closing_the_store_releases_records_and_stops_waiting_tasks(path: 
     store = await aio.connect(path)
     jobs = await store.topic("jobs", value=int)
     await jobs.append(1)
-    group, other = store.share_group("g", [jobs]), store.share_group("other", [jobs])
+    group = store.share_group("g", [jobs])
+    other = store.share_group("other", [jobs])
     await group.__aenter__()
     await other.__aenter__()
     assert (await anext(aiter(group))).value == 1
@@ -345,8 +348,10 @@ async def test_cancellation_while_joining_leaves_no_member(path: Path) -> None:
 @in_loop
 async def test_a_busy_index_starts_no_step(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise each idle member reads again in a thread, which keeps the index busy for the others."""
-    steps, busy = list[object](), list(range(20))
-    until, poll = LogWatcher.until, kafkalite.ShareGroup.poll
+    steps = list[object]()
+    busy = list(range(20))
+    until = LogWatcher.until
+    poll = kafkalite.ShareGroup.poll
 
     async def busy_at_first(self: LogWatcher, interest: Any, ready: Any, deadline: Any) -> bool:
         def check() -> bool:
@@ -371,4 +376,5 @@ async def test_a_busy_index_starts_no_step(path: Path, monkeypatch: pytest.Monke
             while busy:  # noqa: ASYNC110
                 await asyncio.sleep(0)
             await jobs.append(b"job")
-            assert (len(await waiting), len(steps)) == (1, 2)
+            assert len(await waiting) == 1
+            assert len(steps) == 2

@@ -44,12 +44,14 @@ async def test_connect_passes_its_arguments_to_the_store(path: Path) -> None:
     async with aio.connect(
         path, durability="interval", flush_interval_ms=50, config={"segment.bytes": 1 << 20}
     ) as configured:
-        assert (configured.settings["durability"], configured.settings["flush_interval_ms"]) == ("interval", 50)
+        assert configured.settings["durability"] == "interval"
+        assert configured.settings["flush_interval_ms"] == 50
         assert configured.settings["segment_bytes"] == 1 << 20
         with pytest.raises(StoreSettingsError):
             await aio.connect(path, durability="none")
         await configured.alter(durability="commit", flush_interval_ms=60)
-        assert (configured.settings["durability"], configured.settings["flush_interval_ms"]) == ("commit", 60)
+        assert configured.settings["durability"] == "commit"
+        assert configured.settings["flush_interval_ms"] == 60
         await configured.topic("t")
     async with aio.connect(path, read_only=True) as reader:
         topic = await reader.topic("t")
@@ -63,7 +65,9 @@ async def test_connect_passes_its_arguments_to_the_store(path: Path) -> None:
 async def test_topics_are_made_found_altered_and_deleted(path: Path) -> None:
     async with aio.connect(path) as store:
         orders = await store.topic("orders", partitions=3, key=str, value=int, retention_ms=5)
-        assert (orders.name, orders.partition_count, orders.settings["retention_ms"]) == ("orders", 3, 5)
+        assert orders.name == "orders"
+        assert orders.partition_count == 3
+        assert orders.settings["retention_ms"] == 5
         assert repr(orders) == f"<aio.Topic 'orders', 3 partitions, of {str(path)!r}>"
         await orders.alter(retention_ms=7)
         assert (await store.topic("orders")).settings["retention_ms"] == 7
@@ -175,9 +179,11 @@ async def test_a_cancelled_backup_ends_and_leaves_no_store(path: Path, tmp_path:
 async def test_lookup_waits_for_the_index_without_blocking_the_loop(path: Path) -> None:
     """Another thread, such as the cleaner, may be using the index."""
     async with aio.connect(path) as store:
-        topic, producer = await store.topic("t"), store.producer()
+        topic = await store.topic("t")
+        producer = store.producer()
         await topic.append(b"1")
-        bounded, following = topic.batches(), topic.read(until=None)
+        bounded = topic.batches()
+        following = topic.read(until=None)
         with held_by_thread(engine_of(store._sync).index.reading):
             waiting = [
                 asyncio.create_task(anext(bounded)),  # type: ignore[arg-type]

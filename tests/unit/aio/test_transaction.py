@@ -27,7 +27,8 @@ ZERO = TopicPartition("source", 0)
 @in_loop
 async def test_records_become_visible_together_on_exit(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
-        first_topic, second_topic = await store.topic("one", value=int), await store.topic("two")
+        first_topic = await store.topic("one", value=int)
+        second_topic = await store.topic("two")
         async with producer.transaction() as tx:
             sent = await tx.send(first_topic, 1, key=b"k", headers=[("h", b"x")])
             many = await tx.send_many("two", [b"a", b"b"])
@@ -36,7 +37,8 @@ async def test_records_become_visible_together_on_exit(path: Path) -> None:
             assert await values(first_topic) == await values(second_topic) == []
         assert sent.result()[:3] == ("one", 0, 0)
         assert many.result() == {0: range(2)}
-        assert (await values(first_topic), await values(second_topic)) == ([1], [b"a", b"b"])
+        assert await values(first_topic) == [1]
+        assert await values(second_topic) == [b"a", b"b"]
         async with store.transaction() as first, store.transaction() as second:
             await first.send(first_topic, 2)
             await second.send(first_topic, 3)
@@ -140,7 +142,8 @@ async def test_producer_refuses_sends_during_a_transaction_and_flushes_earlier_o
 @in_loop
 async def test_cancelling_the_block_aborts_and_rewinds_the_group(path: Path) -> None:
     async with aio.connect(path) as store, store.producer() as producer:
-        source, target = await store.topic("source", value=int), await store.topic("target", value=int)
+        source = await store.topic("source", value=int)
+        target = await store.topic("target", value=int)
         await source.append_many(range(3))
         async with store.consumer_group("g", [source], enable_auto_commit=False) as group:
             records = group.records(until="end")
@@ -348,7 +351,8 @@ async def test_closing_the_producer_or_the_store_aborts(path: Path) -> None:
 @in_loop
 async def test_a_member_that_was_removed_meanwhile_commits_nothing(path: Path) -> None:
     async with aio.connect(path) as store:
-        source, target = await store.topic("source", value=int), await store.topic("target", value=int)
+        source = await store.topic("source", value=int)
+        target = await store.topic("target", value=int)
         await source.append(1)
         async with store.consumer_group("g", [source], enable_auto_commit=False, max_poll_interval_ms=100) as group:
             with pytest.raises(FencedMemberError):  # noqa: PT012  (the block is what is tested)

@@ -40,12 +40,15 @@ def values(records: Iterator[Record[Any, Any]]) -> list[Any]:
 
 
 def test_adding_partitions_keeps_existing_records(store: Store) -> None:
-    topic, handle = store.topic("t", partitions=2), store.topic("t", value=str)
+    topic = store.topic("t", partitions=2)
+    handle = store.topic("t", value=str)
     store.topic("between")
     topic.append_many([b"%d" % number for number in range(20)], keys=[b"%d" % number for number in range(20)])
     before = {number: list(topic.read(number)) for number in range(2)}
     topic.alter(partitions=5)
-    assert (topic.partition_count, handle.partition_count, store.topic("t").partition_count) == (5, 5, 5)
+    assert topic.partition_count == 5
+    assert handle.partition_count == 5
+    assert store.topic("t").partition_count == 5
     assert {number: list(topic.read(number)) for number in range(2)} == before
     assert [topic.end_offsets()[number] for number in (2, 3, 4)] == [0, 0, 0]
     assert handle.append("x", partition=4)[:3] == ("t", 4, 0)
@@ -74,10 +77,12 @@ def test_records_without_a_key_go_to_new_partitions_as_well(store: Store) -> Non
 def test_settings_and_partitions_are_altered_together_or_not_at_all(store: Store) -> None:
     topic = store.topic("t")
     topic.alter(partitions=2, config={"retention.ms": 5})
-    assert (topic.partition_count, topic.settings["retention_ms"]) == (2, 5)
+    assert topic.partition_count == 2
+    assert topic.settings["retention_ms"] == 5
     with pytest.raises(InvalidPartitionsError) as caught:
         topic.alter(partitions=2, retention_ms=6)
-    assert (caught.value.code, topic.settings["retention_ms"]) == (37, 5)
+    assert caught.value.code == 37
+    assert topic.settings["retention_ms"] == 5
     with pytest.raises(ConfigError, match="no setting"):
         topic.alter()
 
@@ -226,13 +231,16 @@ def test_a_follower_of_a_whole_topic_follows_new_partitions_from_their_beginning
 
 def test_a_follower_of_one_partition_or_of_those_it_named_stays_with_them(store: Store) -> None:
     topic = numbered(store, partitions=2, count=1)
-    single, named = topic.read(1, until=None), topic.read(start={0: 0}, until=None)
-    assert (next(single).partition, next(named).partition) == (1, 0)
+    single = topic.read(1, until=None)
+    named = topic.read(start={0: 0}, until=None)
+    assert next(single).partition == 1
+    assert next(named).partition == 0
     topic.alter(partitions=3)
     topic.append(b"new", partition=2)
     topic.append(b"next", partition=1)
     topic.append(b"next", partition=0)
-    assert (next(single).value, next(named).value) == (b"next", b"next")
+    assert next(single).value == b"next"
+    assert next(named).value == b"next"
 
 
 def test_reading_to_the_end_reads_the_partitions_of_the_call(store: Store) -> None:

@@ -158,7 +158,8 @@ def test_a_task_gets_the_outcome_of_its_record_and_not_an_earlier_error(
     loop: HookedLoop, tmp_path: Path, method: str
 ) -> None:
     """The first commit fails unexpectedly, and the retry succeeds before the loop runs again."""
-    pause, wakeups = Pause(), threading.Semaphore(0)
+    pause = Pause()
+    wakeups = threading.Semaphore(0)
 
     def fail_once(step: str) -> None:
         if step == "write":

@@ -181,7 +181,8 @@ def test_invalid_until_is_refused_at_the_call(store: Store, topic: Topic[Any, An
 def test_timeout_counts_the_seconds_without_a_record(
     store: Store, topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hour, hours_to_next = 3600.0, [3, 3, 6]
+    hour = 3600.0
+    hours_to_next = [3, 3, 6]
 
     def wait(_logs: object, _ready: object, deadline: Deadline) -> None:
         """As if so much time had passed until the next record, or until the deadline."""
@@ -399,7 +400,8 @@ def test_explicit_offsets_do_not_rewind_a_partition_that_returned_unnoticed(stor
             assert offsets(other.records(until="end")) == [0, 1, 2, 3, 4, 5]
         with pytest.raises(FencedMemberError, match="has had another owner, and offset 6"):
             member.commit({FIRST: 1, SECOND: 2})
-        assert (next_offset(store, at=FIRST), next_offset(store, at=SECOND)) == (0, 6)
+        assert next_offset(store, at=FIRST) == 0
+        assert next_offset(store, at=SECOND) == 6
         member.commit({FIRST: 1})
         member.resume([SECOND])
         assert offsets(member.records(until="end")) == [1, 2, 3, 4, 5]
@@ -433,7 +435,8 @@ def test_a_callback_that_polls_repeats_no_record_of_its_loop(store: Store, *, po
                 other.close()
             if record.offset == 5:
                 member.stop()
-        assert (received, in_callback) == ([0, 1, 2, 4, 5], [3])
+        assert received == [0, 1, 2, 4, 5]
+        assert in_callback == [3]
         assert member.position()[FIRST] == 6
 
 
@@ -665,10 +668,12 @@ def test_one_batch_of_a_hundred_thousand_records(store: Store) -> None:
 def test_member_file_has_the_in_flight_offset(store: Store, topic: Topic[Any, Any]) -> None:
     with store.consumer_group("g", topic) as group:
         records = iter(group)
-        file, log_id = membership(group).file, topic._state.log_ids[0]
+        file = membership(group).file
+        log_id = topic._state.log_ids[0]
         for offset in range(3):
             next(records)
-            assert (file.words[IN_FLIGHT], file.confirmed()) == (log_id, {log_id: offset})
+            assert file.words[IN_FLIGHT] == log_id
+            assert file.confirmed() == {log_id: offset}
 
 
 def test_a_store_is_not_closed_under_a_member_that_joins(
@@ -678,7 +683,8 @@ def test_a_store_is_not_closed_under_a_member_that_joins(
     store.topic("t")
     group = store.consumer_group("g", ["t"])
 
-    closer, waits = threading.Thread(target=store.close), threading.Event()
+    closer = threading.Thread(target=store.close)
+    waits = threading.Event()
 
     def close_and_read(members: HeartbeatService, **options: Any) -> None:
         closer.start()

@@ -55,12 +55,14 @@ def test_listing_needs_two_reads_of_a_read_only_store(path: Path, monkeypatch: p
         report = kafkalite.resend(store, "failed", where=lambda letter: letter.record.offset == 1)
         assert report == ResendReport({"orders": 4}, 8, 0)
         failed.append(b"new", partition=0)
-    reads, read = [], kafkalite.Topic.read
+    reads = []
+    read = kafkalite.Topic.read
     monkeypatch.setattr(kafkalite.Topic, "read", lambda topic, **how: reads.append(topic.name) or read(topic, **how))  # type: ignore[func-returns-value]
     monkeypatch.delattr(kafkalite.Store, "topics")
     with kafkalite.connect(path, read_only=True) as store:
         *skipped, new = values(store)
-    assert (sorted(int(value or b"") for value in skipped), new) == ([0, 1, 2, 3, 8, 9, 10, 11], b"new")
+    assert sorted(int(value or b"") for value in skipped) == [0, 1, 2, 3, 8, 9, 10, 11]
+    assert new == b"new"
     assert reads == ["failed.skipped", "failed", "failed"]
 
 
@@ -84,7 +86,8 @@ def test_an_error_keeps_earlier_transactions(
     store.topic("failed").append_many([b"a", b"b", b"c", b"d", b"e"], headers=[*[SOURCE] * 3, headers, SOURCE])
     with pytest.raises(error, match=text):
         kafkalite.resend(store, "failed")
-    assert ([record.value for record in orders.read()], values(store)) == ([b"a", b"b"], [b"c", b"d", b"e"])
+    assert [record.value for record in orders.read()] == [b"a", b"b"]
+    assert values(store) == [b"c", b"d", b"e"]
     assert kafkalite.resend(store, "failed", where=lambda letter: letter.source_topic == "orders") == (
         {"orders": 2},
         1,
@@ -111,7 +114,8 @@ def test_invalid_arguments_are_refused(store: kafkalite.Store) -> None:
 
 def test_another_member_never_causes_a_false_success(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """The other member holds the only partition, until it leaves during the second wait."""
-    orders, waits = store.topic("orders"), []
+    orders = store.topic("orders")
+    waits = []
     store.topic("failed").append(b"a", headers=SOURCE)
     with store.consumer_group("resend-failed", "failed", enable_auto_commit=False) as other:
         assert other.assignment
@@ -140,14 +144,16 @@ def test_a_filter_is_asked_once_for_each_letter(store: kafkalite.Store) -> None:
         seen.append(letter)
         return len(seen) == 1
 
-    assert (kafkalite.resend(store, "failed", where=is_first), len(seen)) == (({"orders": 1}, 2, 0), 3)
+    assert kafkalite.resend(store, "failed", where=is_first) == ({"orders": 1}, 2, 0)
+    assert len(seen) == 3
     store.topic("failed").delete_records({0: 2})
     assert values(store) == [b"c"]
     assert [kafkalite.resend(store, "failed") for _ in range(2)] == [({"orders": 1}, 0, 1), ({}, 0, 0)]
 
 
 def test_resend_fits_its_transactions_into_max_commit_bytes(store: kafkalite.Store) -> None:
-    jobs, keys = store.topic("big"), [bytes(size) for size in (400_000, 400_001, 900_000)]
+    jobs = store.topic("big")
+    keys = [bytes(size) for size in (400_000, 400_001, 900_000)]
     store.topic("big.dead").append_many([b"v"] * 3, keys=keys)
     store.alter(max_commit_bytes=1 << 20)
     assert kafkalite.resend(store, "big.dead", to="big").sent == {"big": 3}

@@ -22,7 +22,8 @@ with_and_without_index = pytest.mark.parametrize("key_index", [True, False])
 @pytest.fixture
 def start_scans(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
     """Scans read nothing until this is called."""
-    started, run = threading.Event(), Scan._run
+    started = threading.Event()
+    run = Scan._run
     monkeypatch.setattr(Scan, "_run", lambda *arguments: started.wait() and run(*arguments))
     yield started.set
     started.set()
@@ -100,7 +101,8 @@ def test_closing_a_handle_wakes_only_its_followers(store: Store, open_store: Cal
 
 
 def test_a_scans_thread_ends_with_it(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    topic, before = store.topic("t"), set(threading.enumerate())
+    topic = store.topic("t")
+    before = set(threading.enumerate())
     monkeypatch.setattr(background, "IDLE_SECONDS", 90)
     records = follow(topic, b"a")
     (thread,) = (candidate for candidate in set(threading.enumerate()) - before if candidate.name == "kafkalite-scan")

@@ -63,13 +63,16 @@ def refusals(store: Store, monkeypatch: pytest.MonkeyPatch) -> Refusals:
 def test_a_producer_has_kafkas_defaults(store: Store) -> None:
     with store.producer() as producer:
         assert producer.settings == config.defaults("producer")
-        assert (producer.settings["linger_ms"], producer.settings["batch_size"]) == (5.0, 65536)
-        assert (producer.settings["acks"], producer.settings["enable_idempotence"]) == ("all", True)
+        assert producer.settings["linger_ms"] == 5.0
+        assert producer.settings["batch_size"] == 65536
+        assert producer.settings["acks"] == "all"
+        assert producer.settings["enable_idempotence"] is True
 
 
 def test_settings_accept_keywords_or_dotted_names_but_not_both(store: Store) -> None:
     with store.producer(linger_ms=1, config={"batch.size": "7", "acks": "1"}) as producer:
-        assert (producer.settings["linger_ms"], producer.settings["batch_size"]) == (1.0, 7)
+        assert producer.settings["linger_ms"] == 1.0
+        assert producer.settings["batch_size"] == 7
     with pytest.raises(ConfigError, match=r"'linger\.ms' is given twice"):
         store.producer(linger_ms=1, config={"linger.ms": 1})
 
@@ -123,7 +126,8 @@ def test_batch_size_0_commits_each_record_immediately(store: Store, batch_size: 
 
 
 def test_result_commits_earlier_records_immediately(store: Store) -> None:
-    topic, other = store.topic("t"), store.topic("other")
+    topic = store.topic("t")
+    other = store.topic("other")
     with store.producer(linger_ms=AN_HOUR) as producer:
         first = producer.send(topic, b"1")
         producer.send(topic, b"2")
@@ -249,7 +253,9 @@ def test_send_many_takes_iterables_of_all_kinds_and_columns_beside_them(store: S
         if record.key is not None:
             by_key[record.key].append(int(record.value or b""))
         else:
-            assert (record.value, record.timestamp_ms, record.headers) == (b"a", 7, (("h", None),))
+            assert record.value == b"a"
+            assert record.timestamp_ms == 7
+            assert record.headers == (("h", None),)
     assert by_key == {b"%d" % key: list(range(key, 25_000, 50)) for key in range(50)}
 
 
@@ -260,7 +266,9 @@ def test_sending_nothing_is_done_at_once(store: Store, empty: Any) -> None:
         delivery = producer.send_many(topic, empty)
         called: list[Any] = []
         delivery.add_done_callback(called.append)
-        assert (delivery.done(), delivery.result(0), called) == (True, {}, [delivery])
+        assert delivery.done() is True
+        assert delivery.result(0) == {}
+        assert called == [delivery]
 
 
 def test_send_many_is_ordered_after_earlier_sends(store: Store) -> None:
@@ -394,7 +402,8 @@ def test_pending_records_are_committed_in_order_after_the_disk_recovers(
         producer.send_many(topic, [b"2", b"3"])
         with pytest.raises(KafkaTimeoutError, match="records were not committed"):
             producer.flush(0.05)
-        assert (first.done(), values(topic)) == (False, [])
+        assert first.done() is False
+        assert values(topic) == []
         refusals.before = None
         producer.send(topic, b"4")
         assert first.result(PATIENCE).offset == 0
@@ -474,7 +483,8 @@ def test_records_appended_before_the_disk_was_full_are_not_reported_as_failed(
 
 
 def test_unreported_failures_raise_once_at_close(store: Store) -> None:
-    kept, gone = store.topic("kept"), store.topic("gone")
+    kept = store.topic("kept")
+    gone = store.topic("gone")
     producer = store.producer(linger_ms=AN_HOUR)
     for topic in (kept, gone):
         producer.send(topic, b"1", key=b"k", timestamp_ms=7, headers={"h": b"1"})
@@ -603,7 +613,8 @@ def test_a_producer_dropped_without_close_still_delivers_and_warns(store: Store)
 def test_close_does_not_deny_a_record_whose_outcome_is_unknown(
     store: Store, refusals: Refusals, manual_clock: ManualClock, error: type[Exception]
 ) -> None:
-    topic, producer = store.topic("t"), store.producer(delivery_timeout_ms=1000)
+    topic = store.topic("t")
+    producer = store.producer(delivery_timeout_ms=1000)
     refusals.before = error("the flush was not confirmed")
     producer.send(topic, b"x")
     manual_clock.advance(2)

@@ -42,7 +42,8 @@ def test_the_error_gives_advice_that_works(open_store: OpenStore, decorator: str
     for number, (hint, expression) in enumerate(USES[: -1 if "Tuple" in base else None]):
         serdes = [kafkalite.json(eval(hint, names)) for names in (old, new)]
         stale, fresh = (store.topic(f"t{number}", key=serde, value=serde) for serde in serdes)
-        before, after = eval(expression, old), eval(expression, new)
+        before = eval(expression, old)
+        after = eval(expression, new)
         with store.producer() as producer:
             producer.send(stale, before, key=before)
             for topic, key, value in ((stale, before, after), (stale, after, before), (fresh, after, before)):

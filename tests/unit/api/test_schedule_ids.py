@@ -16,7 +16,8 @@ def test_ids_are_far_apart_and_records_keep_their_order(
 ) -> None:
     monkeypatch.setattr("kafkalite.api.producer.RECORDS_PER_CHUNK", 7)
     store = open_store(":memory:")
-    topic, values = store.topic("t", partitions=partitions), [bytes([number]) for number in range(80)]
+    topic = store.topic("t", partitions=partitions)
+    values = [bytes([number]) for number in range(80)]
     ids = [topic.append(value, deliver_at=DUE).schedule_id for value in values[:20]]
     ids += topic.append_many(values[20:40], keys=values[:20], deliver_at=DUE).schedule_ids
     with store.producer() as producer:

@@ -83,7 +83,9 @@ def test_record_is_a_record_that_carries_its_delivery_count(store: Store, jobs: 
     assert isinstance(record, kafkalite.Record)
     assert repr(record).endswith("value=0, headers=(), delivery_count=1)")
     again = pickle.loads(pickle.dumps(record))
-    assert (again, again.delivery_count, type(again)) == (record, 1, ShareRecord)
+    assert again == record
+    assert again.delivery_count == 1
+    assert type(again) == ShareRecord
 
 
 def test_end_is_fixed_at_the_call(store: Store, jobs: Topic[bytes, int]) -> None:
@@ -218,14 +220,16 @@ def test_break_confirms_nothing_and_the_next_loop_gets_it_again(store: Store, jo
             if record.value == 4:
                 break
         again = next(iter(group))
-        assert (again.value, again.delivery_count) == (4, 1)
+        assert again.value == 4
+        assert again.delivery_count == 1
         assert group.poll(max_records=2)[0].value == 4
     assert drained(store, jobs)[0] == (4, 2)
 
 
 def test_older_iterator_resumes_and_takes_over_in_flight_records(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
-        older, newer = iter(group), iter(group)
+        older = iter(group)
+        newer = iter(group)
         assert next(older).value == 0
         assert next(newer).value == 0
         assert next(older).value == 0
@@ -337,7 +341,8 @@ def test_released_by_one_wakes_another(store: Store) -> None:
 )
 def test_bad_arguments_are_named(store: Store, jobs: Topic[bytes, int], arguments: dict[str, Any], said: str) -> None:
     assert jobs.name == "jobs"
-    group_id, topics = arguments.pop("group_id", "g"), arguments.pop("topics", ["jobs"])
+    group_id = arguments.pop("group_id", "g")
+    topics = arguments.pop("topics", ["jobs"])
     with pytest.raises(ConfigError, match=said) as caught:
         store.share_group(group_id, topics, **arguments)
     assert isinstance(caught.value, InvalidGroupIdError) is (said == "group id")
@@ -498,7 +503,9 @@ def test_end_follows_held_records_before_an_open_transaction(store: Store) -> No
 def test_returning_prefetched_records_starts_no_further_timer_for_acknowledgements(
     open_store: OpenStore, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    delays, after, seconds = [], acquisitions.background.after, 0.0
+    delays = []
+    after = acquisitions.background.after
+    seconds = 0.0
     monkeypatch.setattr(
         acquisitions.background, "after", lambda delay, task: (delays.append(delay), after(delay, task))
     )

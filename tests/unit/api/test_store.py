@@ -55,7 +55,8 @@ def test_a_new_store_has_the_defaults_and_no_topics(store: Store) -> None:
     assert store.topics() == []
     report = store.check()
     assert report.ok, report
-    assert (report.records, str(report)[:3]) == (0, "ok:")
+    assert report.records == 0
+    assert str(report)[:3] == "ok:"
 
 
 def test_a_new_store_takes_at_most_two_mebibytes(store: Store) -> None:
@@ -110,7 +111,8 @@ def test_committed_records_survive_reopening(open_store: OpenStore, tmp_path: Pa
         store.topic("t", partitions=2, retention_ms=5).append_many([b"a", b"b"], partition=1)
     with open_store(tmp_path / name, create=False) as store:
         topic = store.topic("t", create=False)
-        assert (topic.partition_count, topic.settings["retention_ms"]) == (2, 5)
+        assert topic.partition_count == 2
+        assert topic.settings["retention_ms"] == 5
         assert [record.value for record in topic.read()] == [b"a", b"b"]
         assert topic.append(b"c", partition=1).offset == 2
 
@@ -162,7 +164,8 @@ def test_altered_settings_apply_to_all_handles_and_persist(open_store: OpenStore
         other.topic("t").append(b"v")
         store.alter(durability="commit")
     with open_store(tmp_path / "s.klite") as store:
-        assert (store.settings["durability"], store.settings["segment_bytes"]) == ("commit", MIB)
+        assert store.settings["durability"] == "commit"
+        assert store.settings["segment_bytes"] == MIB
         assert [record.value for record in store.topic("t").read()] == [b"v"]
 
 
@@ -173,7 +176,8 @@ def test_alter_without_a_setting_says_what_to_give(store: Store) -> None:
 
 def test_settings_may_be_given_under_kafkas_dotted_names(open_store: OpenStore, layout: Path | str) -> None:
     store = open_store(layout, config={"flush.interval.ms": "20", "durability": "interval"})
-    assert (store.settings["flush_interval_ms"], store.settings["durability"]) == (20, "interval")
+    assert store.settings["flush_interval_ms"] == 20
+    assert store.settings["durability"] == "interval"
 
 
 # Sharing
@@ -182,7 +186,8 @@ def test_settings_may_be_given_under_kafkas_dotted_names(open_store: OpenStore, 
 def test_two_connects_share_the_engine_and_each_closes_for_itself(open_store: OpenStore, layout: Path | str) -> None:
     first = open_store(layout)
     second = open_store(first.path)
-    mine, other = first.topic("t"), second.topic("t")
+    mine = first.topic("t")
+    other = second.topic("t")
     assert engine_of(first) is engine_of(second)
     mine.append(b"1")
     first.close()
@@ -205,7 +210,8 @@ def test_two_names_of_a_path_share_the_engine(open_store: OpenStore, tmp_path: P
 
 
 def test_memory_stores_are_independent(open_store: OpenStore) -> None:
-    first, second = open_store(":memory:"), open_store(":memory:")
+    first = open_store(":memory:")
+    second = open_store(":memory:")
     first.topic("t")
     assert second.topics() == []
     assert first.path != second.path
@@ -271,7 +277,8 @@ def test_deleting_an_unknown_topic_is_an_error(store: Store) -> None:
 
 
 def test_several_topics_are_read_together_each_in_its_order(store: Store) -> None:
-    orders, names = store.topic("orders", partitions=3, value=Order), store.topic("names", value=str)
+    orders = store.topic("orders", partitions=3, value=Order)
+    names = store.topic("names", value=str)
     orders.append_many(
         [Order(number, 1.0) for number in range(60)], keys=[b"%d" % (number % 7) for number in range(60)]
     )
@@ -286,7 +293,8 @@ def test_several_topics_are_read_together_each_in_its_order(store: Store) -> Non
 
 
 def test_reading_several_topics_takes_start_and_until(store: Store) -> None:
-    first_topic, second_topic = store.topic("one"), store.topic("two")
+    first_topic = store.topic("one")
+    second_topic = store.topic("two")
     for topic in (first_topic, second_topic):
         topic.append_many([b"0", b"1", b"2", b"3"])
     records = store.read([first_topic, second_topic], start={0: 1}, until={0: 3})

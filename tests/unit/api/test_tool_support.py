@@ -44,4 +44,5 @@ def test_appended_bytes_do_not_fall_when_records_are_deleted() -> None:
         (before,) = store.admin.partition_stats()
         store.topic("t").delete_records({0: 1})
         (after,) = store.admin.partition_stats()
-        assert (after.size_bytes, after.appended_bytes) == (0, before.size_bytes)
+        assert after.size_bytes == 0
+        assert after.appended_bytes == before.size_bytes

@@ -47,9 +47,11 @@ class Paid(msgspec.Struct, tag=True):
 
 def test_a_new_topic_has_one_partition_and_the_defaults(store: Store) -> None:
     topic = store.topic("t")
-    assert (topic.name, topic.partition_count) == ("t", 1)
+    assert topic.name == "t"
+    assert topic.partition_count == 1
     assert topic.settings == config.defaults("topic")
-    assert (topic.settings["retention_ms"], topic.settings["retention_bytes"]) == (-1, -1)
+    assert topic.settings["retention_ms"] == -1
+    assert topic.settings["retention_bytes"] == -1
     assert topic.settings["max_message_bytes"] == 1024 * 1024
     assert topic.beginning_offsets() == topic.end_offsets() == {0: 0}
     assert list(topic.read()) == []
@@ -58,7 +60,8 @@ def test_a_new_topic_has_one_partition_and_the_defaults(store: Store) -> None:
 def test_getting_a_topic_compares_only_what_is_given(store: Store) -> None:
     store.topic("t", partitions=3, retention_ms=7, compression_type="zstd")
     again = store.topic("t")
-    assert (again.partition_count, again.settings["retention_ms"]) == (3, 7)
+    assert again.partition_count == 3
+    assert again.settings["retention_ms"] == 7
     assert store.topic("t", partitions=3, config={"retention.ms": 7}).settings == again.settings
     assert store.topics() == ["t"]
 
@@ -159,7 +162,9 @@ def test_append_returns_record_metadata(store: Store) -> None:
     before = clock.now_ms()
     first = topic.append(b"v", key=b"k", partition=1, headers={"h": b"1"})
     second = topic.append(b"w", partition=1, timestamp_ms=7)
-    assert (first.topic, first.partition, first.offset) == ("t", 1, 0)
+    assert first.topic == "t"
+    assert first.partition == 1
+    assert first.offset == 0
     assert before <= first.timestamp_ms <= clock.now_ms()
     assert second == ("t", 1, 1, 7)
     (record, _) = topic.read()
@@ -292,7 +297,8 @@ def test_an_expected_end_lets_one_writer_win(store: Store) -> None:
         OffsetConflictError, match=r"topic 'order-1', partition 0, ends at offset 1, not at 0"
     ) as caught:
         stream.append(b"created again", expected_end_offset=0)
-    assert (caught.value.expected, caught.value.actual) == (0, 1)
+    assert caught.value.expected == 0
+    assert caught.value.actual == 1
     assert stream.append_many([b"x" * 700_000] * 4, expected_end_offset=1) == {0: range(1, 5)}
     with pytest.raises(OffsetConflictError):
         stream.append_many([b"no"], expected_end_offset=6)
@@ -383,7 +389,8 @@ def _uses(topic: kafkalite.Topic[Any, Any]) -> list[Callable[[], Any]]:
 
 
 def test_handles_of_a_deleted_topic_keep_raising_after_it_is_recreated(store: Store) -> None:
-    old, reader = store.topic("t", partitions=2), store.topic("t")
+    old = store.topic("t", partitions=2)
+    reader = store.topic("t")
     old.append(b"old", partition=1)
     following = reader.read(until=None)
     assert next(following).value == b"old"
@@ -392,7 +399,8 @@ def test_handles_of_a_deleted_topic_keep_raising_after_it_is_recreated(store: St
         with pytest.raises(UnknownTopicError, match="'t'"):
             use()
     new = store.topic("t", partitions=3)
-    assert (new.partition_count, list(new.read())) == (3, [])
+    assert new.partition_count == 3
+    assert list(new.read()) == []
     assert new.append(b"new").offset == 0
     for use in _uses(old):
         with pytest.raises(UnknownTopicError, match=r"'t' was deleted and recreated: get it again"):

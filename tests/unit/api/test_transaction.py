@@ -48,7 +48,8 @@ def commits(store: Store) -> int:
 
 
 def test_records_of_several_topics_become_visible_with_one_commit(store: Store) -> None:
-    a, b = store.topic("a", partitions=3), store.topic("b", value=str)
+    a = store.topic("a", partitions=3)
+    b = store.topic("b", value=str)
     before = commits(store)
     with store.producer() as producer, producer.transaction() as tx:
         sent = [tx.send(a, b"%d" % number, partition=number % 3) for number in range(9)]
@@ -227,12 +228,14 @@ def test_maximum_size_transaction_of_tiny_records_is_committed(open_store: OpenS
 
 
 def test_a_condition_that_fails_fails_the_whole_and_writes_nothing(store: Store) -> None:
-    a, b = store.topic("a"), store.topic("b")
+    a = store.topic("a")
+    b = store.topic("b")
     b.append(b"first")
     with pytest.raises(OffsetConflictError) as caught, store.transaction() as tx:
         delivery = tx.send(a, b"x")
         tx.send(b, b"second", expected_end_offset=0)
-    assert (caught.value.expected, caught.value.actual) == (0, 1)
+    assert caught.value.expected == 0
+    assert caught.value.actual == 1
     assert delivery.exception() is caught.value
     assert values(store, "a") == []
     assert values(store, "b") == [b"first"]
@@ -281,7 +284,8 @@ def test_closing_the_store_aborts(tmp_path: Path) -> None:
 
 
 def test_a_topic_deleted_meanwhile_fails_the_commit_as_a_whole(store: Store) -> None:
-    a, b = store.topic("a"), store.topic("b")
+    a = store.topic("a")
+    b = store.topic("b")
     with pytest.raises(UnknownTopicError), store.transaction() as tx:
         tx.send(a, b"x")
         tx.send(b, b"x")
@@ -307,7 +311,8 @@ def test_at_every_step_of_its_commit_an_interrupt_leaves_all_or_nothing(open_sto
     outcomes = Counter()
     for step in range(1, 40):
         store = open_store(tmp_path / f"{step}.klite")
-        a, b = store.topic("a"), store.topic("b")
+        a = store.topic("a")
+        b = store.topic("b")
         fault = Fault(step, KeyboardInterrupt)
         deliveries = []
         try:
@@ -354,7 +359,8 @@ def failing_once(wait: Callable[..., None]) -> Callable[..., None]:
 def test_an_unknown_outcome_raises_and_the_group_resumes_at_the_right_record(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, out = store.topic("in"), store.topic("out")
+    source = store.topic("in")
+    out = store.topic("out")
     source.append_many([b"0", b"1"])
 
     def fails(*_: Any) -> None:
@@ -442,7 +448,8 @@ def test_in_flight_offset_is_committed_with_the_records(store: Store, source: An
 
 
 def test_an_exception_rewinds_to_before_the_uncommitted_records_in_the_same_loop(store: Store, source: Any) -> None:
-    seen, fails = [], [b"2", b"2", b"7"]
+    seen = []
+    fails = [b"2", b"2", b"7"]
     with store.consumer_group("g", source, **MANUAL) as group, store.producer() as producer:
         for record in group.records(until="end"):
             seen.append(record.value)
@@ -580,7 +587,8 @@ def test_leaving_the_group_within_the_transaction_fails_its_commit(store: Store,
 
 def test_a_second_claimant_fences_the_first_at_its_next_commit(open_store: OpenStore, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
-    first, second = open_store(path), open_store(path)
+    first = open_store(path)
+    second = open_store(path)
     topic = first.topic("t")
     with first.producer(transactional_id="x") as old:
         with old.transaction() as tx:
@@ -605,7 +613,8 @@ def test_producers_of_one_handle_share_its_claim(store: Store) -> None:
 
 def test_a_new_producer_takes_back_an_id_that_another_claimed(open_store: OpenStore, tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
-    here, elsewhere = open_store(path), open_store(path)
+    here = open_store(path)
+    elsewhere = open_store(path)
     topic = here.topic("t")
     with here.producer(transactional_id="x") as old, elsewhere.producer(transactional_id="x") as other:
         with here.producer(transactional_id="x") as new, new.transaction() as tx:

@@ -70,7 +70,9 @@ def test_a_restored_store_has_records_offsets_and_scheduled_records(site: Site, 
 
 
 def test_until_restores_each_upload(site: Site, manual_clock: ManualClock) -> None:
-    uploader, start, history = site.uploader(snapshot_interval=25), now(), []
+    uploader = site.uploader(snapshot_interval=25)
+    start = now()
+    history = []
     for _ in range(5):
         manual_clock.advance(9)
         site.append(2)
@@ -101,7 +103,9 @@ def test_objects_end_at_commit_boundaries(site: Site) -> None:
 @pytest.mark.parametrize("durability", ["none", "interval"])
 def test_only_flushed_bytes_are_uploaded(site: Site, durability: str) -> None:
     site.store.alter(durability=durability)
-    uploader, engine, unflushed = site.uploader(), engine_of(site.store), []
+    uploader = site.uploader()
+    engine = engine_of(site.store)
+    unflushed = []
 
     def on_request(step: str) -> None:
         if step.startswith("put") and step != "put conditional":
@@ -156,7 +160,8 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damage_in_the_log_is_refused_with_the_time_before_it(site: Site, damage: str) -> None:
-    uploader, history = site.uploader(), []
+    uploader = site.uploader()
+    history = []
     for _ in range(4):
         site.append()
         uploader.sync()
@@ -308,7 +313,8 @@ def test_lag_is_visible_without_an_uploader(site: Site, manual_clock: ManualCloc
 
 
 def test_an_idle_store_makes_one_request_per_hour(site: Site, manual_clock: ManualClock) -> None:
-    uploader, requests = site.uploader(), []
+    uploader = site.uploader()
+    requests = []
     uploader.sync()
     with hooked(requests.append):
         for _ in range(2 * 48):
@@ -352,7 +358,8 @@ def test_disk_use_is_bounded_and_a_new_generation_follows(site: Site, caplog: py
 @pytest.mark.parametrize("max_retained_bytes", [0, 1 << 30])
 def test_the_cleaner_runs_during_a_snapshot(site: Site, max_retained_bytes: int) -> None:
     site.append(20, 100_000)
-    uploader, cleanings = site.uploader(max_retained_bytes=max_retained_bytes), [site.delete_all]
+    uploader = site.uploader(max_retained_bytes=max_retained_bytes)
+    cleanings = [site.delete_all]
     with (
         hooked(lambda step: step.startswith("put snapshots") and cleanings and cleanings.pop()()),
         contextlib.nullcontext() if max_retained_bytes else pytest.raises(CorruptRecordError, match="slower"),
@@ -374,7 +381,8 @@ def test_a_snapshot_with_freed_segments_between_live_ones(site: Site) -> None:
 
 
 def test_a_restored_store_has_none_of_the_segments_that_were_freed_since_the_snapshot(site: Site, path: Path) -> None:
-    uploader, restored = site.uploader(), path.with_stem("bounded")
+    uploader = site.uploader()
+    restored = path.with_stem("bounded")
     for _ in range(6):
         site.append(5, 100_000)
         uploader.sync()
@@ -389,7 +397,8 @@ def test_a_restored_store_has_none_of_the_segments_that_were_freed_since_the_sna
 
 
 def test_the_log_continues_during_a_periodic_snapshot(site: Site, manual_clock: ManualClock) -> None:
-    uploader, puts = site.uploader(), []
+    uploader = site.uploader()
+    puts = []
     site.append(10, 100_000)
     uploader.sync()
     site.append()
@@ -412,7 +421,8 @@ def test_the_log_continues_during_a_periodic_snapshot(site: Site, manual_clock: 
 
 
 def test_retention_keeps_every_time_within_it(site: Site, manual_clock: ManualClock) -> None:
-    uploader, history = site.uploader(retention=2.5 * DAY), []
+    uploader = site.uploader(retention=2.5 * DAY)
+    history = []
     for _ in range(7):
         site.append()
         uploader.sync()
@@ -487,7 +497,8 @@ def test_a_restored_store_takes_over_the_url(
     manual_clock.advance(10)
     site.append(2)
     old.sync()
-    before, expected = now() + timedelta(seconds=1), contents(site.store)
+    before = now() + timedelta(seconds=1)
+    expected = contents(site.store)
     manual_clock.advance(2)
     until = now() - timedelta(seconds=5) if goes_back else None
     new = Site(open_store(restore(site.url, site.directory / "new.klite", until=until).path), site.directory)
@@ -503,7 +514,8 @@ def test_a_restored_store_takes_over_the_url(
 
 
 def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_clock: ManualClock) -> None:
-    old, new = site.uploader(), site.uploader(retention=60, snapshot_interval=60)
+    old = site.uploader()
+    new = site.uploader(retention=60, snapshot_interval=60)
     old.sync()
     for _ in range(3):
         manual_clock.jump(HOUR)
@@ -518,7 +530,8 @@ def test_an_uploader_whose_next_number_has_expired_stops(site: Site, manual_cloc
 @pytest.mark.real_time
 def test_another_store_is_refused(site: Site, open_store: OpenStore) -> None:
     site.uploader().sync()
-    other, before = open_store(site.directory / "other.klite"), site.names("")
+    other = open_store(site.directory / "other.klite")
+    before = site.names("")
     with pytest.raises(ConfigError, match="another store"):
         Uploader(other, site.url).sync()
     with pytest.raises(ConfigError, match="another store"), Uploader(other, site.url):
@@ -531,7 +544,8 @@ def test_a_deposed_leader_never_replaces_the_backup(site: Site, open_store: Open
     deposed = open_store(site.store.backup(site.directory / "deposed").path)
     site.append(2)
     site.uploader().sync()
-    engine, before = engine_of(deposed), site.names("")
+    engine = engine_of(deposed)
+    before = site.names("")
     engine.set_replica(1, 0)
     uploader = Uploader(deposed, site.url)
     with pytest.raises(NotLeaderError, match="cluster run"):
@@ -550,12 +564,15 @@ def test_a_new_leader_may_lag_behind_the_backup_until_its_epoch_opens(site: Site
     elected = open_store(site.store.backup(site.directory / "elected").path)
     site.append(2)
     site.uploader().sync()
-    engine, before = engine_of(elected), site.names("")
+    engine = engine_of(elected)
+    before = site.names("")
     engine.set_replica(1, engine.positions().era + 1)
     engine.committer.leadership = None  # it has taken over
     with Uploader(elected, site.url) as uploader:
         pass
-    assert (uploader.close(), uploader.refusal, site.names("")) == (True, "", before)
+    assert uploader.close() is True
+    assert uploader.refusal == ""
+    assert site.names("") == before
 
 
 def test_a_leader_reports_that_a_restored_store_took_its_url(site: Site, open_store: OpenStore) -> None:

@@ -96,7 +96,8 @@ def test_a_clock_that_is_still_ahead_is_noticed(site: Site, manual_clock: Manual
 
 
 def test_a_wrong_clock_expires_nothing(site: Site, manual_clock: ManualClock) -> None:
-    first, expected = now() + timedelta(seconds=1), contents(site.store)
+    first = now() + timedelta(seconds=1)
+    expected = contents(site.store)
     for shift in (0, -100 * DAY, 0, 100 * DAY, 0):
         manual_clock.jump(HOUR)
         with wrong_clock(shift):
@@ -111,7 +112,8 @@ def test_a_wrong_clock_expires_nothing(site: Site, manual_clock: ManualClock) ->
 def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store: OpenStore) -> None:
     drill = copy_of(site, open_store, "drill")
     upload(site)
-    chosen, spare = copy_of(site, open_store, "chosen"), copy_of(site, open_store, "spare")
+    chosen = copy_of(site, open_store, "chosen")
+    spare = copy_of(site, open_store, "spare")
     assert (
         len({location.store.admin.stats().era // archive.RESTORE_ERAS for location in (site, drill, chosen, spare)})
         == 4
@@ -197,7 +199,8 @@ def test_a_restore_needs_no_write_permission(site: Site, open_store: OpenStore, 
     manual_clock.jump(2)
     upload(site)
     with hooked(refuse):
-        old, latest = copy_of(site, open_store, "old", earlier), copy_of(site, open_store, "latest")
+        old = copy_of(site, open_store, "old", earlier)
+        latest = copy_of(site, open_store, "latest")
     with pytest.raises(ConfigError, match="credentials that may write"):
         upload(old)
     upload(latest)
@@ -238,7 +241,8 @@ def test_a_put_of_the_previous_process_lands_at_any_later_request(tmp_path: Path
 
 def _time_out(site: Site, number: int) -> list[Callable[[], object]]:
     """Upload until a put times out; return a function that lands it."""
-    put, calls = obstore.put, list[Callable[[], object]]()
+    put = obstore.put
+    calls = list[Callable[[], object]]()
 
     def slow_put(store: Any, name: str, *given: Any, **named: Any) -> Any:
         def land() -> None:
@@ -279,12 +283,14 @@ def test_a_leader_that_has_stepped_down_uploads_what_it_published(site: Site) ->
 def test_the_cleaner_keeps_what_a_periodic_snapshot_needs(site: Site, manual_clock: ManualClock) -> None:
     """The log is further ahead."""
     site.append(20, 100_000)
-    uploader, cleanings = site.uploader(), [site.delete_all]
+    uploader = site.uploader()
+    cleanings = [site.delete_all]
     uploader.sync()
     manual_clock.jump(DAY)
     with hooked(lambda step: step.startswith("put log") and cleanings and cleanings.pop()()):
         uploader.sync()
-    assert (len(site.names("generations")), cleanings) == (2, [])
+    assert len(site.names("generations")) == 2
+    assert cleanings == []
     site.assert_restores()
 
 

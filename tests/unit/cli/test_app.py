@@ -65,7 +65,8 @@ def test_operating_error_is_one_line_and_status_1(error: Exception, line: str) -
 
 def test_ctrl_c_is_status_130_without_output() -> None:
     result = run(raising(KeyboardInterrupt()))
-    assert (result.exit_code, result.output) == (130, "")
+    assert result.exit_code == 130
+    assert result.output == ""
 
 
 def test_ctrl_c_inside_a_wait_of_threading_is_status_130(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +74,8 @@ def test_ctrl_c_inside_a_wait_of_threading_is_status_130(monkeypatch: pytest.Mon
     event = threading.Event()
     monkeypatch.setattr(event._cond, "_acquire_restore", lambda _: raising(KeyboardInterrupt())())  # type: ignore[attr-defined]
     result = run(lambda: event.wait(0))
-    assert (result.exit_code, result.output) == (130, "")
+    assert result.exit_code == 130
+    assert result.output == ""
 
 
 def test_a_bug_keeps_its_traceback() -> None:
@@ -200,9 +202,11 @@ def test_unknown_command_or_option_is_status_2_with_a_did_you_mean(arguments: tu
 
 def test_broken_pipe_is_status_141_without_output() -> None:
     result = run(raising(BrokenPipeError(32, "Broken pipe")))
-    assert (result.exit_code, result.stderr) == (141, "")
+    assert result.exit_code == 141
+    assert result.stderr == ""
 
 
 def test_reported_failures_are_status_1_without_more_output() -> None:
     result = run(fail)
-    assert (result.exit_code, result.output) == (1, "")
+    assert result.exit_code == 1
+    assert result.output == ""

@@ -88,18 +88,20 @@ def test_arguments_and_required_and_repeated_options(file: Path, monkeypatch: py
         mirror = {source = "from.klite", target = "to.klite"}
     """)
     parameters = parsed("work")
-    assert (parameters["handler"], parameters["topics"], parameters["job_timeout"]) == ("shop:bill", ("a", "b"), 2.0)
+    assert parameters["handler"] == "shop:bill"
+    assert parameters["topics"] == ("a", "b")
+    assert parameters["job_timeout"] == 2.0
     assert parameters["backoff"].initial == 5
     monkeypatch.setenv("KAFKALITE_WORK_TOPIC", "c, d")
     parameters = parsed("work", "shop:ship")
-    assert (parameters["store_named"], parameters["handler"], parameters["topics"]) == (
-        "data/",
-        "shop:ship",
-        ("c", "d"),
-    )
+    assert parameters["store_named"] == "data/"
+    assert parameters["handler"] == "shop:ship"
+    assert parameters["topics"] == ("c", "d")
     monkeypatch.setenv("KAFKALITE_CLUSTER_RUN_NAME", "b")
     parameters = parsed("cluster.run")
-    assert (parameters["name"], parameters["peers"], parameters["etcd"]) == ("b", "a=x,b=y,c=z", ("http://e:2379",))
+    assert parameters["name"] == "b"
+    assert parameters["peers"] == "a=x,b=y,c=z"
+    assert parameters["etcd"] == ("http://e:2379",)
     assert parsed("mirror")["target"] == "to.klite"
 
 
@@ -108,7 +110,8 @@ def test_a_new_option_needs_no_other_change(file: Path, monkeypatch: pytest.Monk
     file.write_text("serve.new-size = 5")
     monkeypatch.setenv("KAFKALITE_SERVE_NEW_URL", "s3://b")
     parameters = ServiceCommand("serve", params=options).make_context("serve", []).params
-    assert (parameters["size"], parameters["new_url"]) == (5, "s3://b")
+    assert parameters["size"] == 5
+    assert parameters["new_url"] == "s3://b"
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
@@ -143,7 +146,9 @@ def test_errors_say_what_to_do_and_never_show_a_value(run: Run, file: Path, log_
             patch.setattr("kafkalite.cli.commands.serve._watch", lambda *_: None)  # if it starts, it exits with 0
             done = run("serve", file.with_name("shop.klite"), "--log-format", log_format, env=variables)
         shown = json.loads(done.stderr)["message"] if log_format == "json" else done.stderr.replace("│", "")
-        assert (done.exit_code != 0, message in " ".join(shown.split()), SECRET in shown) == (True, True, False), shown
+        assert done.exit_code != 0, shown
+        assert message in " ".join(shown.split()), shown
+        assert (SECRET in shown) is False, shown
 
 
 def test_with_json_everything_on_standard_error_is_json(run: Run, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -164,9 +169,12 @@ def test_with_json_everything_on_standard_error_is_json(run: Run, file: Path, mo
         ("warning", "two\nlines at https://bob:***@host/"), ("warning", "a print"), ("warning", "a warning"),
         ("critical", "ZeroDivisionError()"),
     ]  # fmt: skip
-    assert (done.exit_code, lines[0]["order"], "in noisy" in lines[-1]["exception"]) == (1, 7, True)
+    assert done.exit_code == 1
+    assert lines[0]["order"] == 7
+    assert "in noisy" in lines[-1]["exception"]
     done = run("metrics", "--prot", "1", env={"KAFKALITE_LOG_FORMAT": "json"})
-    assert (done.exit_code, json.loads(done.stderr)["level"]) == (2, "error")
+    assert done.exit_code == 2
+    assert json.loads(done.stderr)["level"] == "error"
 
 
 def test_a_broken_standard_error_does_not_fail_the_code_that_logs(monkeypatch: pytest.MonkeyPatch) -> None:

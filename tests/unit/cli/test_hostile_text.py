@@ -84,7 +84,9 @@ def test_the_handlers_of_an_application_get_escaped_and_short_lines(caplog: pyte
 
 @pytest.mark.real_time
 def test_asyncio_is_limited_only_for_the_server(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    authority, context, pem = trustme.CA(), ssl.create_default_context(), tmp_path / "tls.pem"
+    authority = trustme.CA()
+    context = ssl.create_default_context()
+    pem = tmp_path / "tls.pem"
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(str(pem))
     authority.configure_trust(context)
     with kafkalite.serve(":memory:", port=0, tls_cert=pem) as server:

@@ -24,14 +24,16 @@ def test_store_is_the_first_argument_an_option_or_the_environment(run: Run, orde
         ((orders, "--store", orders), {}),
     ]:
         result = run("topic", "list", *arguments, env=environment)
-        assert (result.exit_code, result.stdout) == (0, expected)
+        assert result.exit_code == 0
+        assert result.stdout == expected
 
 
 def test_store_is_distinguished_from_topics(run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(orders.parent)
     with kafkalite.connect("shop") as other:
         other.topic("orders").append(b"other")
-    here, there = {"KAFKALITE_STORE": "shop.klite"}, {"KAFKALITE_STORE": "shop"}
+    here = {"KAFKALITE_STORE": "shop.klite"}
+    there = {"KAFKALITE_STORE": "shop"}
     for arguments, environment, expected in [
         (("shop.klite", "orders"), {}, b"a"),
         (("shop", "orders"), {}, b"other"),
@@ -42,7 +44,8 @@ def test_store_is_distinguished_from_topics(run: Run, orders: Path, monkeypatch:
         (("-n", "1", "shop.klite", "orders"), there, b"a"),
     ]:
         result = run("consume", *arguments, "-n1", env=environment)
-        assert (result.exit_code, result.output) == (0, expected.decode() + "\n")
+        assert result.exit_code == 0
+        assert result.output == expected.decode() + "\n"
 
 
 @pytest.mark.parametrize(
@@ -73,7 +76,8 @@ def test_argument_count_determines_whether_the_store_is_given(run: Run, orders: 
     assert run("backup", tmp_path / "b.klite", env={"KAFKALITE_STORE": str(orders)}).exit_code == 0
     assert run("backup", "-s", orders, tmp_path / "c.klite").exit_code == 0
     result = run("backup", "-s", orders, tmp_path / "a.klite", tmp_path / "d.klite")
-    assert (result.exit_code, "two stores were specified" in result.stderr) == (2, True)
+    assert result.exit_code == 2
+    assert "two stores were specified" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -162,4 +166,6 @@ def test_a_wrong_line_of_a_login_is_not_printed(run: Run, tmp_path: Path) -> Non
     login = tmp_path / "login.properties"
     login.write_text("sasl.username=alice\nsasl.password: sesame\n")
     result = run("topic", "list", "kafka://host", "--command-config", login)
-    assert (result.exit_code, "line 2" in result.stderr, "sesame" in result.stderr) == (2, True, False)
+    assert result.exit_code == 2
+    assert "line 2" in result.stderr
+    assert ("sesame" in result.stderr) is False

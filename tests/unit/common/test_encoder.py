@@ -190,7 +190,8 @@ def test_only_the_default_and_optional_carry_a_null_value(store: Store, put: Way
     assert topic.end_offsets() == {0: 0}
     put(store, store.topic("t", key=spec, value=optional(spec)), None, key=None)
     record = only(store.topic("t", key=spec, value=optional(spec)).read())
-    assert (record.key, record.value) == (None, None)
+    assert record.key is None
+    assert record.value is None
 
 
 # Types
@@ -215,7 +216,10 @@ def test_buffers_are_converted_to_bytes(store: Store, put: Way) -> None:
     put(store, topic, changing, key=memoryview(b"key")[1:])
     changing[0] = 0
     record = only(topic.read())
-    assert (record.key, record.value, type(record.key), type(record.value)) == (b"ey", b"v", bytes, bytes)
+    assert record.key == b"ey"
+    assert record.value == b"v"
+    assert type(record.key) == bytes
+    assert type(record.value) == bytes
 
 
 # Timestamps
@@ -274,7 +278,8 @@ def test_log_append_time_replaces_the_producers_timestamp(store: Store, put: Way
     topic.alter(message_timestamp_type="CreateTime")
     put(store, topic, b"v", timestamp_ms=5)
     (_, batch) = topic.batches()
-    assert (batch.timestamp_type, list(batch.timestamps_ms)) == ("create", [5])
+    assert batch.timestamp_type == "create"
+    assert list(batch.timestamps_ms) == [5]
 
 
 def test_record_metadata_has_the_log_append_time(store: Store) -> None:
@@ -385,7 +390,10 @@ def test_split_columns_keep_all_records_in_order(count: int, batch_bytes: int) -
 def test_picked_columns_are_the_chosen_ones_in_order() -> None:
     columns = RawColumns([b"a", b"b", b"c"], [b"1", None, b"3"], None, [1, 2, 3])
     part = columns.pick([2, 0])
-    assert (part.values, part.keys, part.headers, part.timestamps_ms) == ([b"c", b"a"], [b"3", b"1"], None, [3, 1])
+    assert part.values == [b"c", b"a"]
+    assert part.keys == [b"3", b"1"]
+    assert part.headers is None
+    assert part.timestamps_ms == [3, 1]
 
 
 @each_way

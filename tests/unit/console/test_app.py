@@ -77,7 +77,8 @@ def test_nothing_is_written_without_the_option(shop: kafkalite.Store) -> None:
     with api_of(shop) as api:
         for name in WRITES:
             response = api.client.post(f"/api/{name}", json={})
-            assert (response.status_code, "--write" in response.json()["error"]) == (403, True)
+            assert response.status_code == 403
+            assert "--write" in response.json()["error"]
     assert state_of(shop) == before
 
 
@@ -153,17 +154,17 @@ def test_a_server_reports_the_same_as_its_store(shop: kafkalite.Store) -> None:
     ):
         (orders,), stats = api("topics")["rows"], api("overview")["stats"]
         assert [broker["address"] for broker in api("brokers")] == [server.bootstrap]
-    assert (orders["records"], orders["bytes"]) == (
-        2,
-        sum(partition.size_bytes or 0 for partition in shop.admin.partition_stats()),
-    )
+    assert orders["records"] == 2
+    assert orders["bytes"] == sum(partition.size_bytes or 0 for partition in shop.admin.partition_stats())
     assert stats["journal_bytes"] == shop.admin.stats().journal_bytes
 
 
 def test_an_outage_is_reported_and_does_not_slow_later_samples(
     shop: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    now, recovered, sample = [0.0], threading.Event(), Sampler.sample
+    now = [0.0]
+    recovered = threading.Event()
+    sample = Sampler.sample
     calls = itertools.count(1)
 
     def hanging(sampler: Sampler, time: float) -> Sample:
@@ -187,7 +188,9 @@ def test_an_outage_is_reported_and_does_not_slow_later_samples(
 def test_records_have_fields_hits_and_all_their_headers(api: Api) -> None:
     result = api("search", topic="orders", selection={"text": "ZÜRICH", "columns": ["to.city", "nothing"]})
     (record,) = result["records"]
-    assert [record["fields"][0]["text"], record["fields"][1], record["hit"]["part"]] == ['"Zürich"', None, "value"]
+    assert record["fields"][0]["text"] == '"Zürich"'
+    assert record["fields"][1] is None
+    assert record["hit"]["part"] == "value"
     assert result["fields"] == ["item", "to", "to.city"]
     position = {"topic": "orders", "partition": 0, "offset": 0}
     assert [(name, value["text"]) for name, value in api("record", **position, selection={})["headers"]] == [
@@ -204,7 +207,9 @@ def test_a_hit_at_the_end_of_a_large_value_is_shown(api: Api, shop: kafkalite.St
     assert record["hit"]["text"] == '…,139998,139999,"needle"]'
     position = {"topic": "large", "partition": 0, "offset": 0}
     shown = api("record", **position, selection={"text": "needle"})["value"]
-    assert (shown["truncated"], '"needle"' in shown["text"], len(shown["text"]) <= 50_000) == (True, True, True)
+    assert shown["truncated"] is True
+    assert '"needle"' in shown["text"]
+    assert len(shown["text"]) <= 50_000
     assert api("content", **position, part="value", type="auto") == value
 
 
@@ -214,7 +219,8 @@ def test_following_finds_records_in_new_partitions(api: Api, shop: kafkalite.Sto
     orders.alter(partitions=2)
     orders.append(b"cake", partition=1)
     second = api("search", topic="orders", selection={}, cursor=first["cursor"], follow=True)
-    assert (first["records"], [record["value"]["text"] for record in second["records"]]) == ([], ["cake"])
+    assert first["records"] == []
+    assert [record["value"]["text"] for record in second["records"]] == ["cake"]
 
 
 def test_following_says_how_much_it_skips(api: Api, shop: kafkalite.Store) -> None:
@@ -301,12 +307,14 @@ def test_a_confirmation_is_refused_once_its_subject_has_changed(api: Api, shop: 
 
 
 def test_hostile_records_give_small_responses(api: Api, shop: kafkalite.Store) -> None:
-    topic, mixed = shop.topic("large"), "a\N{HEBREW LETTER ALEF}".encode()
+    topic = shop.topic("large")
+    mixed = "a\N{HEBREW LETTER ALEF}".encode()
     topic.append(mixed * 50_000, headers=[("name", mixed * 1500)] * 150 + [("last", b"needle")] * 99)
     topic.append(b"[" * 150 + b"1," * 400_000 + b"1" + b"]" * 150)
     topic.append(b"", headers=letter_headers(("orders", 0), 0, "g" * 500_000, 1, None))
     selection = {"text": "needle"}
     first, deep = (api("record", topic="large", partition=0, offset=offset, selection=selection) for offset in (0, 1))
     assert len(json.dumps(first, ensure_ascii=False)) < 100_000
-    assert (first["hit"]["text"], deep["value"]["text"][:150]) == ("last: needle", "[" * 150)
+    assert first["hit"]["text"] == "last: needle"
+    assert deep["value"]["text"][:150] == "[" * 150
     assert len(json.dumps(api("dead_letters", topic="large"))) < 5000

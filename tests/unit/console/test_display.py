@@ -39,7 +39,8 @@ def test_bytes_are_text_of_their_type(data: bytes | None, kind: str, text: str |
 )
 def test_what_is_not_of_the_chosen_type_is_shown_and_says_so(data: bytes, kind: str, text: str) -> None:
     rendered = render(data, kind, 100, pretty=True)
-    assert (rendered["text"], rendered["error"][:8]) == (text, f"not {kind}: "[:8])
+    assert rendered["text"] == text
+    assert rendered["error"][:8] == f"not {kind}: "[:8]
 
 
 def test_broken_json_is_text_unless_json_was_chosen() -> None:
@@ -51,7 +52,9 @@ def test_broken_json_is_text_unless_json_was_chosen() -> None:
 
 def test_a_huge_value_is_cut() -> None:
     rendered = render(b'{"a": "' + b"x" * (MAX_DECODED_BYTES + 1), "auto", 50, pretty=True)
-    assert (len(rendered["text"]), rendered["truncated"], rendered["type"]) == (50, True, "json")
+    assert len(rendered["text"]) == 50
+    assert rendered["truncated"] is True
+    assert rendered["type"] == "json"
     assert render("ü".encode() * 1000, "auto", 10)["text"] == "ü" * 10
     assert render(b"\xff" * MAX_DECODED_BYTES * 2, "auto", 50)["truncated"]
 
@@ -64,7 +67,9 @@ def test_json_is_laid_out_without_changing_large_numbers() -> None:
 @pytest.mark.parametrize("text", ["ü😀", "\\u00fc", '"\n', "\ud800", "\u202e", "ü\0"])
 def test_escapes_are_replaced_only_by_equal_printable_text(text: str) -> None:
     shown = render(json.dumps([text]).encode(), "auto", 100)["text"]
-    assert (json.loads(shown), shown.isprintable(), "😀" in shown) == ([text], True, "😀" in text)
+    assert json.loads(shown) == [text]
+    assert shown.isprintable() is True
+    assert ("😀" in shown) == ("😀" in text)
 
 
 def test_fields_are_found_by_their_paths() -> None:
@@ -74,4 +79,5 @@ def test_fields_are_found_by_their_paths() -> None:
         fields = field_texts(data, ["a.b.c", "a.b.d", "list.x"])
         assert [field and field["text"] for field in fields] == ["1.5", "null", None]
     for data in None, b"", b"[1]", b'{"a":', DEEP, b"\xff\x00":
-        assert (list(field_paths(data)), field_texts(data, ["a"])) == ([], [None])
+        assert list(field_paths(data)) == []
+        assert field_texts(data, ["a"]) == [None]

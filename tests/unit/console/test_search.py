@@ -23,7 +23,8 @@ def pages(topic: Raw, cursor: Cursor, wanted: RecordFilter, limit: int, *, backw
         assert remaining in (None, page.searched + page.remaining)
         assert page.searched or not page.remaining
         assert len(page.records) <= limit
-        cursor, remaining = page.cursor, page.remaining
+        cursor = page.cursor
+        remaining = page.remaining
         yield [row["record"] for row in page.records]
 
 
@@ -38,7 +39,8 @@ def test_uneven_partitions_are_merged_by_time(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     """The busiest partition changes over time, and compaction and trimming leave gaps. Odd cases run out of time."""
-    draw, topic = random.Random(number), store.topic("orders", partitions=7, cleanup_policy="compact,delete")
+    draw = random.Random(number)
+    topic = store.topic("orders", partitions=7, cleanup_policy="compact,delete")
     monkeypatch.setattr(searching, "SEARCH_SECONDS", -1 if number % 2 else 60)
     time = 0
     for _ in range(25):
@@ -66,7 +68,8 @@ def test_windows_grow_even_if_each_round_is_slow(store: kafkalite.Store, monkeyp
 
 
 def test_timestamps_out_of_order_keep_the_order_of_offsets(store: kafkalite.Store) -> None:
-    draw, topic = random.Random(1), store.topic("orders", partitions=3)
+    draw = random.Random(1)
+    topic = store.topic("orders", partitions=3)
     for number in range(3):
         topic.append_many([b""] * 50, partition=number, timestamps_ms=[draw.randrange(9) for _ in range(50)])
     for position, offsets in ("oldest", range(50)), ("newest", range(49, -1, -1)):

@@ -125,11 +125,17 @@ def test_a_task_is_ready_then_running_then_successful(backend: Any, signals: lis
     task = site.scripted.using(priority=7, queue_name="mail", run_after=datetime(2020, 1, 1, tzinfo=timezone(HOUR)))
     site.during.append(lambda context: (context.attempt, task.get_result(context.task_result.id).status))
     result = task.enqueue("a", (1, {2: b"b"}))
-    assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
-    assert (result.task, result.args, result.backend) == (task, ["a", [1, {"2": "b"}]], "default")
+    assert result.status == "READY"
+    assert result.attempts == 0
+    assert result.started_at is None
+    assert result.task == task
+    assert result.args == ["a", [1, {"2": "b"}]]
+    assert result.backend == "default"
     assert backend.get_result(result.id) == result
     finished(backend, result)
-    assert (result.status, result.return_value, result.errors) == ("SUCCESSFUL", [1, "RUNNING"], [])
+    assert result.status == "SUCCESSFUL"
+    assert result.return_value == [1, "RUNNING"]
+    assert result.errors == []
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
     assert [len(identifier) <= 64 for identifier in (result.id, *result.worker_ids)] == [True, True]
     assert signals == [("enqueued", "READY"), ("started", "RUNNING"), ("finished", "SUCCESSFUL")]
@@ -146,7 +152,8 @@ def test_values_arrive_as_they_do_through_json(backend: Any) -> None:
 @pytest.mark.real_time
 def test_async_calls_and_an_async_task(backend: Any) -> None:
     async def main() -> None:
-        result, canceled = await site.double.aenqueue(21), await site.double.aenqueue(0)
+        result = await site.double.aenqueue(21)
+        canceled = await site.double.aenqueue(0)
         assert [await backend.acancel(canceled.id) for _ in range(2)] == [True, False]
         await asyncio.to_thread(work, backend)
         await result.arefresh()
@@ -165,7 +172,9 @@ def test_every_kind_of_failure_is_final_and_logged(
     def check(function: Any, expected: type[BaseException]) -> None:
         site.during[:] = [function]
         result = finished(backend, site.scripted.enqueue())
-        assert (result.status, result.attempts, errors_of(result)) == ("FAILED", 1, [expected])
+        assert result.status == "FAILED"
+        assert result.attempts == 1
+        assert errors_of(result) == [expected]
         assert expected.__name__ in result.errors[0].traceback
         assert result.finished_at is not None
         assert [record.exc_info[0] for record in caplog.records if result.id in record.message and record.exc_info] == [
@@ -211,8 +220,12 @@ def test_a_task_that_this_code_cannot_call_stays_ready(local: Any, monkeypatch: 
         with monkeypatch.context() as patch:
             deploy(patch)
             deliver(local, result)
-        assert (result.status, result.attempts, result.errors, site.calls) == ("READY", 0, [], [])
-        assert (finished(local, result).status, site.calls.pop()) == ("SUCCESSFUL", 1)
+        assert result.status == "READY"
+        assert result.attempts == 0
+        assert result.errors == []
+        assert site.calls == []
+        assert finished(local, result).status == "SUCCESSFUL"
+        assert site.calls.pop() == 1
 
     rows = [
         lambda patch: patch.delattr(site, "note"),
@@ -228,14 +241,16 @@ def test_a_task_that_this_code_cannot_call_stays_ready(local: Any, monkeypatch: 
 )
 def test_a_decorated_task_waits_for_code_that_takes_its_arguments(local: Any, named: Any, status: str) -> None:
     deliver(local, result := site.decorated.enqueue(**named))
-    assert (result.status, result.attempts) == (status, status != "READY")
+    assert result.status == status
+    assert result.attempts == (status != "READY")
 
 
 def test_a_malformed_state_affects_only_its_task(local: Any) -> None:
     first, second, last = (site.note.enqueue(number) for number in range(3))
     forge(local, first, status="RUNNING")
     forge(local, second, arguments=Raw(b"7"))
-    assert ([finished(local, result).status for result in (first, last)], site.calls) == (["FAILED", "SUCCESSFUL"], [2])
+    assert [finished(local, result).status for result in (first, last)] == ["FAILED", "SUCCESSFUL"]
+    assert site.calls == [2]
 
 
 def test_the_current_code_decides_whether_a_task_takes_the_context(local: Any) -> None:
@@ -465,14 +480,17 @@ def test_a_canceled_task_fails_without_running(backend: Any, store: kafkalite.St
     queue = store.topic("django.default.queue.default.normal", create=False)
     assert queue.scheduled_count() == 1
     for result in results:
-        assert [backend.cancel(result.id), backend.cancel(result.id)] == [True, False]
+        assert backend.cancel(result.id) is True
+        assert backend.cancel(result.id) is False
         finished_at = backend.get_result(result.id).finished_at
         assert finished_at is not None
     assert queue.scheduled_count() == 0
     for result in results:
-        assert (finished(backend, result).status, errors_of(result)) == ("FAILED", [TaskCanceledError])
+        assert finished(backend, result).status == "FAILED"
+        assert errors_of(result) == [TaskCanceledError]
         assert "canceled" in result.errors[0].traceback
-    assert (site.calls, signals) == ([], [("enqueued", "READY")] * 3)
+    assert site.calls == []
+    assert signals == [("enqueued", "READY")] * 3
 
 
 def test_a_canceled_task_is_running_until_its_code_has_stopped(
@@ -506,17 +524,20 @@ def test_lost_workers_have_their_own_limit(local: Any, signals: list[Any], caplo
     for _ in range(lost):
         forge(local, result, status="RUNNING", worker_ids=["lost"])
         deliver(local, result)
-    assert (errors_of(finished(local, result)), signals[-1]) == ([WorkerLostError] * lost, ("finished", status))
+    assert errors_of(finished(local, result)) == [WorkerLostError] * lost
+    assert signals[-1] == ("finished", status)
     assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [WorkerLostError] * (
         status == "FAILED"
     )
 
 
 def test_retry_after_uses_an_attempt_and_defer_does_not(backend: Any) -> None:
-    result, seen = site.scripted.enqueue(), []
+    result = site.scripted.enqueue()
+    seen = []
     for kind in [kafkalite.Defer, kafkalite.RetryAfter] * 3:
         site.during.append(raising(kind(3600)))
-        assert (backend.run_due(skip_delays=True), backend.run_due()) == (1, 0)
+        assert backend.run_due(skip_delays=True) == 1
+        assert backend.run_due() == 0
         result.refresh()
         seen.append((result.status, result.attempts))
     assert seen == [*[("READY", attempts) for attempts in (0, 1, 1, 2, 2)], ("FAILED", 3)]
@@ -556,13 +577,15 @@ def test_a_task_is_stored_once_every_open_transaction_has_committed(backend: Any
             return site.note.enqueue()
         with transaction.atomic(left[0]):
             result = nest(left[1:], rolled_back)
-            assert (backend.run_due(), signals) == (0, [])
+            assert backend.run_due() == 0
+            assert signals == []
             assert status_of(result) == (None if 0 < rolled_back < len(left) else "READY")
             transaction.set_rollback(len(left) == rolled_back, left[0])
         return result
 
     for depth, _ in enumerate(aliases.split(), 1):
-        assert (status_of(nest(aliases.split(), depth)), backend.run_due()) == (None, 0)
+        assert status_of(nest(aliases.split(), depth)) is None
+        assert backend.run_due() == 0
     result = nest(aliases.split(), 0)
     assert signals == [("enqueued", "READY")]
     assert backend.run_due() == 1
@@ -580,9 +603,12 @@ def test_an_uncommitted_task_keeps_its_arguments_and_can_be_canceled(backend: An
         async_to_sync(site.note.aenqueue)(value := [1])
         value.append(2)
         canceled = site.note.using(run_after=datetime.now(UTC) + HOUR).enqueue(3)
-        assert [backend.cancel(canceled.id), backend.cancel(canceled.id)] == [True, False]
-        assert (status_of(canceled), backend.run_due()) == ("FAILED", 0)
-    assert (errors_of(finished(backend, canceled)), site.calls) == ([TaskCanceledError], [[1]])
+        assert backend.cancel(canceled.id) is True
+        assert backend.cancel(canceled.id) is False
+        assert status_of(canceled) == "FAILED"
+        assert backend.run_due() == 0
+    assert errors_of(finished(backend, canceled)) == [TaskCanceledError]
+    assert site.calls == [[1]]
     assert backend.task_store.retry(canceled.id)
     assert finished(backend, canceled).return_value == [3, {}]
 
@@ -594,7 +620,8 @@ def test_a_receiver_that_raises_loses_no_task_of_a_transaction(local: Any, caplo
             results = [site.note.enqueue() for _ in range(3)]
     finally:
         compat.tasks.signals.task_enqueued.disconnect(receiver)
-    assert (list(map(status_of, results)), "ZeroDivisionError" in caplog.text) == (["READY"] * 3, True)
+    assert list(map(status_of, results)) == ["READY"] * 3
+    assert "ZeroDivisionError" in caplog.text
 
 
 def test_a_task_that_is_lost_after_the_commit_has_no_result(local: Any, monkeypatch: Any) -> None:
@@ -620,7 +647,8 @@ def test_a_task_is_stored_at_once_without_the_option_or_autocommit(store: Any, m
 
 @pytest.mark.parametrize("package", compat.PACKAGES)
 def test_each_api_gets_its_own_classes_signals_and_errors(local: Any, monkeypatch: Any, package: str) -> None:
-    api, sent = pytest.importorskip(package), []
+    api = pytest.importorskip(package)
+    sent = []
     monkeypatch.setattr(site, "scripted", task := api.task(takes_context=True)(site.scripted.func))
 
     def receive(task_result: Any, **_: object) -> None:
@@ -651,7 +679,9 @@ def test_connections_last_as_long_as_in_requests(
                     transaction.set_rollback(rollback)
             connection.close()
             work(local)
-        assert (len(site.calls), len(set(site.calls)), len(connection.queries)) == (2, count, 1)
+        assert len(site.calls) == 2
+        assert len(set(site.calls)) == count
+        assert len(connection.queries) == 1
         assert (connection.connection is None) is (max_age == 0)
     finally:
         connection.close()

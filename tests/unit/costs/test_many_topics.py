@@ -13,7 +13,9 @@ from tests.conftest import OpenStore
 def test_one_topic_and_one_group_are_described_without_a_scan(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, rows, scanned = open_store(":memory:"), index.rows, []
+    store = open_store(":memory:")
+    rows = index.rows
+    scanned = []
 
     def recorded(transaction: Any, prefix: bytes, *arguments: Any, **options: Any) -> Iterator[Any]:
         scanned.append(prefix)
@@ -40,7 +42,8 @@ def test_partition_stats_follow_the_catalog_whether_or_not_topics_are_named(open
 
     store.topic("b").append(b"x")
     store.topic("a")
-    assert (ends("b"), ends("a")) == ([("b", 1)], [("a", 0)])
+    assert ends("b") == [("b", 1)]
+    assert ends("a") == [("a", 0)]
     store.delete_topic("b")
     with pytest.raises(UnknownTopicError):
         ends("b")

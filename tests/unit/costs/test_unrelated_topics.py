@@ -130,7 +130,8 @@ def test_replaced_timers_do_not_keep_running(store: Store, manual_clock: ManualC
 
 def test_statistics_after_retention_count_only_the_first_batches(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stats, "ROWS_PER_SUBTOTAL", 4)
-    topic, watch = store.topic("t"), PartitionWatch(engine_of(store))
+    topic = store.topic("t")
+    watch = PartitionWatch(engine_of(store))
     for number in range(MORE):
         topic.append_many([bytes(number)] * 3)
     (first,) = watch.poll(["t"])
@@ -202,4 +203,5 @@ def test_pages_of_all_topics_continue_across_reads(store: Store, monkeypatch: py
             response = client.call(DESCRIBE_TOPIC_PARTITIONS, request)
             pages.append([topic.name for topic in response.topics])
             cursor = response.next_cursor
-    assert (pages, cursor) == ([["events", "mails"], ["other"]], None)
+    assert pages == [["events", "mails"], ["other"]]
+    assert cursor is None

@@ -19,7 +19,9 @@ Open = Callable[..., kafkalite.Store]
 @contextlib.contextmanager
 def failing_once(owner: object, name: str, error: Exception) -> Iterator[list[object]]:
     """Make the first call of a method fail. The list gets the result of each later call."""
-    real, errors, results = getattr(owner, name), [error], list[object]()
+    real = getattr(owner, name)
+    errors = [error]
+    results = list[object]()
 
     def call(*arguments: Any) -> Any:
         if errors:
@@ -64,8 +66,10 @@ def test_failed_server_deadline_task_is_logged_and_runs_again(
 ) -> None:
     pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
     with serve(open_store(":memory:"), port=0) as server, pytest.MonkeyPatch.context() as patch:
-        broker, groups = server._broker, server._broker.coordinator
-        owners, ticked = [broker.transactions, groups.migration, groups.groups.consumer], set[int]()
+        broker = server._broker
+        groups = server._broker.coordinator
+        owners = [broker.transactions, groups.migration, groups.groups.consumer]
+        ticked = set[int]()
         for number, owner in enumerate(owners):
             patch.setattr(owner, "tick", lambda n=number: [1 // 0] if n == failing else ticked.add(n) or [])  # type: ignore[func-returns-value]
         until(lambda: len(ticked) == 2 and "tried again" in caplog.text)

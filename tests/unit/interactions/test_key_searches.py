@@ -105,11 +105,9 @@ def test_sql_finds_every_spelling_of_a_key(local: Store) -> None:
 def test_sql_costs_what_the_key_has(local: Store, policy: str, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """DuckDB's threads are not traced, so a scan's lines count only at times. This also counts its records."""
     monkeypatch.setattr(stored, "CHUNK_RECORDS", 1000)
-    names, read, chunks = (
-        [crowded(local, size, cleanup_policy=policy) for size in SIZES],
-        [],
-        stored.StoredRecords.__call__,
-    )
+    names = [crowded(local, size, cleanup_policy=policy) for size in SIZES]
+    read = []
+    chunks = stored.StoredRecords.__call__
 
     def counted(*arguments: Any, **options: Any) -> Iterator[Any]:
         for chunk in chunks(*arguments, **options):
@@ -148,7 +146,8 @@ def test_consume_counts_the_records_of_the_key(store: Store, local: Store) -> No
 
 
 def searched(store: Store, name: str, selection: Selection) -> list[Any]:
-    page, records = {"cursor": None, "remaining": 1}, []
+    page = {"cursor": None, "remaining": 1}
+    records = []
     while page["remaining"]:
         page = RecordOperations(store).search(name, selection, page["cursor"], limit=3)
         records += page["records"]
@@ -160,7 +159,8 @@ def test_the_console_finds_what_a_scan_finds(store: Store, local: Store, start: 
     twins(local)
     for key, count in (("a", 8), ("b", 4), ("7", 8), ("ff fe", 8), ('{"id":"é"}', 4), ("missing", 0)):
         indexed = searched(store, "indexed", Selection(start, key=key))
-        assert (indexed, len(indexed)) == (searched(local, "scanned", Selection(start, key=key)), count)
+        assert indexed == searched(local, "scanned", Selection(start, key=key))
+        assert len(indexed) == count
 
 
 @pytest.mark.slow

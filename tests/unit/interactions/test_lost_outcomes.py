@@ -190,16 +190,19 @@ def test_losing_an_end_and_the_next_beginning_does_not_commit(path: Path, versio
 @pytest.mark.parametrize("offset", [1, 2, 3], ids=["record", "record of a marker's size", "another producer's marker"])
 def test_damage_to_other_batches_aborts_nothing(path: Path, version: int, offset: int, is_cleaned: bool) -> None:
     with kafkalite.connect(path) as store:
-        topic, _ = store.topic(FIRST), store.topic(SECOND)
+        topic = store.topic(FIRST)
+        _ = store.topic(SECOND)
         with serve(store, port=0) as server, WireClient(server.host, server.port) as client:
-            producer, other = Producer(client, version), Producer(client, version, "other")
+            producer = Producer(client, version)
+            other = Producer(client, version, "other")
             assert producer.send(b"kept", topic=FIRST) == 0
             topic.append(b"plain")
             assert other.send(bytes(13), topic=FIRST) == other.end(commit=False) == producer.end(commit=True) == 0
         store.compact(purge=is_cleaned)
         log_id = topic._state.log_ids[0]
     (stored,) = at_offset(frames_of(path, log_id), offset)
-    assert (bool(stored.flags & RELOCATED), len(stored.batch) == MARKER_SIZE) == (is_cleaned, offset > 1)
+    assert bool(stored.flags & RELOCATED) == is_cleaned
+    assert (len(stored.batch) == MARKER_SIZE) == (offset > 1)
     flip(path, stored.position + BODY)
     assert str(kafkalite.repair(path)).count("without the marker") == (offset == 3)
     assert readable(path)[0] == ([b"kept"] if offset == 1 else [b"kept", b"plain"])

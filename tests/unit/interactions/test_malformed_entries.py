@@ -44,14 +44,16 @@ def test_malformed_schema_entry(open_store: OpenStore, caplog: pytest.LogCapture
         key = {"keytype": "SCHEMA", "subject": f"s{number}", "version": 1}
         return json.dumps(key).encode(), json.dumps(key | {"id": number, "schema": '"long"'} | fields).encode()
 
-    store, subjects = open_store(":memory:"), RegistryState()
+    store = open_store(":memory:")
+    subjects = RegistryState()
     records = [(junk, b"{}") for junk in JUNK] + [(entry(9)[0], junk) for junk in JUNK]
     records += [entry(9, id=2**70), entry(9, schema=1), entry(9, references=[1]), entry(9, subject=[])]
     records += [entry(1), entry(2, schema='{"type": "record"}')]
     for key, value in records:
         store.topic("_schemas").append(value, key=key)
         subjects.apply(key, value)
-    assert (subjects.names(), subjects.next_id()) == (["s1", "s2"], 3)
+    assert subjects.names() == ["s1", "s2"]
+    assert subjects.next_id() == 3
     schemas = Schemas(store)
     assert schemas.to_json(b"\0\0\0\0\1\2") == b"1"
     with pytest.raises(UnreadableError, match="schema 2 is not valid"):
@@ -60,7 +62,8 @@ def test_malformed_schema_entry(open_store: OpenStore, caplog: pytest.LogCapture
 
 
 def test_malformed_mirror_progress_entry(open_store: OpenStore, tmp_path: Path) -> None:
-    source, target = open_store(tmp_path / "a.klite"), open_store(tmp_path / "b.klite")
+    source = open_store(tmp_path / "a.klite")
+    target = open_store(tmp_path / "b.klite")
     for name in ("bad", "good"):
         source.topic(name).append(b"x")
     for store in (source, target):

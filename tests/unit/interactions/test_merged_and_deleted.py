@@ -72,7 +72,8 @@ def rewrite(store: Store) -> dict[bytes, list[Any]]:
     """Delete a key from merged and unmerged batches, and merge the rest. Return what must be left."""
     add(store, 6)
     assert store.compact().merged
-    topic, expected = add(store, 5), histories(store)
+    topic = add(store, 5)
+    expected = histories(store)
     assert topic.delete_key(b"gone") == len(expected[b"gone"])
     assert store.compact().merged
     store.flush()
@@ -86,7 +87,8 @@ def rewrite(store: Store) -> dict[bytes, list[Any]]:
 def test_a_mirror_resumes_after_its_last_record_was_deleted(
     store: Store, open_store: OpenStore, tmp_path: Path, merges: bool
 ) -> None:
-    copy, topic = open_store(tmp_path / "copy.klite"), add(store, 5)
+    copy = open_store(tmp_path / "copy.klite")
+    topic = add(store, 5)
     Mirror(store.path, copy.path).run(until="end")
     expected = rows(copy)["t", 0]
     for count in (0, 3, 3):  # each time the last record is deleted
@@ -102,7 +104,8 @@ def test_a_mirror_resumes_after_its_last_record_was_deleted(
 
 @pytest.mark.real_time
 def test_a_running_mirror_passes_gaps_and_merges(store: Store, open_store: OpenStore, tmp_path: Path) -> None:
-    copy, topic = open_store(tmp_path / "copy.klite"), add(store, 5)
+    copy = open_store(tmp_path / "copy.klite")
+    topic = add(store, 5)
     arrived = copy.topic("t").read(until=None, timeout=60)
     with following(Mirror(store.path, copy.path)):
         assert list(islice(arrived, 5)) == list(topic.read())
@@ -255,8 +258,11 @@ def test_a_kafka_client_gets_the_same_records(path: Path, monkeypatch: pytest.Mo
     with kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
         fill(store.topic("t"), 100)
         before = consumed(0)
-        assert (len(before), len({fields[-1] for fields in before}), store.compact().merged) == (200, 2, 200)
-        assert (consumed(0), consumed(57)) == (before, before[57:])
+        assert len(before) == 200
+        assert len({fields[-1] for fields in before}) == 2
+        assert store.compact().merged == 200
+        assert consumed(0) == before
+        assert consumed(57) == before[57:]
 
 
 @pytest.mark.real_time
@@ -332,7 +338,8 @@ def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
     A key is back only if the copy that deleted it is damaged, and the report says so.
     """
     rewrite(store)
-    log_id, left = engine_of(store).topic("t").log_ids[0], list(store.topic("t").read())
+    log_id = engine_of(store).topic("t").log_ids[0]
+    left = list(store.topic("t").read())
     store.close()
     frames = [batch_frame for batch_frame in frames_of(store.path, log_id) if batch_frame.kind == frame.BATCH]
     warned = 0
@@ -359,7 +366,9 @@ def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
 @pytest.mark.real_time
 def test_deleting_a_key_is_atomic_among_its_appends(open_store: OpenStore, path: Path) -> None:
     """Each deletion removes a prefix of the key's records, with all that were acknowledged before it began."""
-    topic, acknowledged, is_done = open_store(path, durability="commit").topic("t", key_index=True), [-1], False
+    topic = open_store(path, durability="commit").topic("t", key_index=True)
+    acknowledged = [-1]
+    is_done = False
 
     def write() -> None:
         while not is_done:
@@ -388,10 +397,12 @@ def test_deleting_a_key_is_atomic_among_its_appends(open_store: OpenStore, path:
 def test_scheduled_records_are_searched_before_appends_are_blocked(
     store: Store, monkeypatch: pytest.MonkeyPatch, earlier: int
 ) -> None:
-    topic, engine = store.topic("t", key_index=True), engine_of(store)
+    topic = store.topic("t", key_index=True)
+    engine = engine_of(store)
     keys = [KEYS[number % 3] for number in range(earlier)]
     topic.append_many([b"gone"] * earlier, keys=keys, delay=3600)
-    decode, commit = Mock(wraps=Scheduled.decode), engine.commit
+    decode = Mock(wraps=Scheduled.decode)
+    commit = engine.commit
 
     def schedule_more(operation: Any) -> Any:
         monkeypatch.undo()

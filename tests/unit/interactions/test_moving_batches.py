@@ -32,7 +32,8 @@ GROUPS = map("group-{}".format, itertools.count())
 def store(open_store: OpenStore, path: Path) -> Store:
     """Topic `t` has markers at the offsets 3 (abort) and 5 (commit)."""
     store = open_store(path, durability="none")
-    topic, wire = store.topic("t"), Wire(engine_of(store), native.encode, 5)
+    topic = store.topic("t")
+    wire = Wire(engine_of(store), native.encode, 5)
     topic.append(b"first", timestamp_ms=1)
     topic.alter(retention_ms=-1)
     wire.send(b"aborted")
@@ -81,7 +82,9 @@ def share(store: Store) -> list[bytes | None]:
 
 def fetch(store: Store) -> list[tuple[int, bool] | None]:
     """Return the offset of each batch with records, and whether it is listed as aborted. None stands for an error."""
-    logs, offset, fetched_offsets = PartitionLogs(engine_of(store)), 0, list[Any]()
+    logs = PartitionLogs(engine_of(store))
+    offset = 0
+    fetched_offsets = list[Any]()
     while offset < 6:
         [fetched] = logs.fetch([FetchRange(store.topic("t")._state, 0, offset, 9999)], 9999, reads_committed=True)
         if isinstance(fetched, CorruptRecordError):
@@ -115,7 +118,8 @@ READS: dict[str, tuple[Callable[[Any], Any], Any]] = {
 
 @pytest.mark.parametrize("moves", [1, 2, 5])
 def test_every_read_survives_moves_after_each_lookup(store: Store, moves: int) -> None:
-    engine, moving = engine_of(store), MovingBatches(moves)
+    engine = engine_of(store)
+    moving = MovingBatches(moves)
     store.topic("t").append(b"later", delay=timedelta(days=1))
     within_snapshots = {
         "stats": (lambda _: PartitionWatch(engine).poll(["t"])[0].records, 3),
@@ -134,8 +138,11 @@ def test_every_read_survives_moves_after_each_lookup(store: Store, moves: int) -
 def test_the_cleaner_runs_before_each_read_in_turn(
     store: Store, monkeypatch: pytest.MonkeyPatch, name: str, moves: int
 ) -> None:
-    engine, (call, expected) = engine_of(store), READS[name]
-    original, plan = engine.journal._checked, list[bool]()  # every read begins with it, in C too
+    engine = engine_of(store)
+    (call, expected) = READS[name]
+    # Every read begins with it, in C too.
+    original = engine.journal._checked
+    plan = list[bool]()
     if name == "get":  # in C it reads during its snapshot, where only the test above can move batches
         monkeypatch.setattr(store._backend, "try_lookup", None)
 

@@ -31,7 +31,8 @@ def apply(store: kafkalite.Store, event: Event, name: str = "shop") -> None:
 
 def begin_transaction(store: kafkalite.Store, value: bytes) -> None:
     """Append a record to the topic `orders` as a Kafka client does in a transaction."""
-    engine, end = engine_of(store), store.topic("orders").end_offsets()[0]
+    engine = engine_of(store)
+    end = store.topic("orders").end_offsets()[0]
     apply(store, Claim(PRODUCER, 60_000, clock.now_ms()))
     apply(store, Add(PRODUCER, 0, clock.now_ms(), {TopicPartition("orders", 0): end}))
     batch = native.encode(
@@ -57,7 +58,8 @@ def test_the_last_stable_offset_waits_for_the_marker_to_be_published(store: kafk
     pytest.importorskip("crc32c", reason="the server needs the wire extra")
     from kafkalite.network.server.logs.partition_log import LATEST, PartitionLogs
 
-    orders, engine = store.topic("orders"), engine_of(store)
+    orders = store.topic("orders")
+    engine = engine_of(store)
     orders.append(b"before")
     begin_transaction(store, b"open")
     orders.append(b"after")
@@ -106,7 +108,8 @@ def test_get_publishes_the_tombstone_that_it_reports(store: kafkalite.Store) -> 
 def test_a_commit_is_published_after_its_flush_was_abandoned(
     store: kafkalite.Store, manual_clock: ManualClock, is_scheduled: bool
 ) -> None:
-    jobs, engine = store.topic("jobs"), engine_of(store)
+    jobs = store.topic("jobs")
+    engine = engine_of(store)
     if is_scheduled:
         jobs.append(b"job", delay=1)
     with stalled_flushes():
@@ -121,7 +124,8 @@ def test_a_commit_is_published_after_its_flush_was_abandoned(
 
 
 def test_a_waiting_reader_publishes_the_commit_of_a_process_that_died(store: kafkalite.Store) -> None:
-    jobs, engine = store.topic("jobs"), engine_of(store)
+    jobs = store.topic("jobs")
+    engine = engine_of(store)
     batch = native.encode([b"job"], base_timestamp=1)
     engine.committer.submit([Operation([Append(engine.topic("jobs").log_id(0), batch)])], 60)  # nobody will flush it
     assert next(jobs.read(until=None, timeout=5)).value == b"job"

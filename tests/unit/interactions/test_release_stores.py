@@ -141,7 +141,9 @@ def test_applications_continue(
     with store.consumer_group("billing", "trimmed") as group:
         assert [record.value for record in group.records(until="end")] == [b"3"]
     (letter,) = kafkalite.dead_letters(store, "jobs.dead")
-    assert (letter.record.value, letter.source_offset, letter.group_id) == (b"rejected", 5, "workers")
+    assert letter.record.value == b"rejected"
+    assert letter.source_offset == 5
+    assert letter.group_id == "workers"
     mails = store.topic("mails")
     assert mails.cancel([record.schedule_id for record in mails.scheduled()][1])
     with store.share_group("workers", "jobs") as workers:
@@ -177,7 +179,8 @@ def test_applications_continue(
     until(lambda: values(store, "mails") == [b"unique"], "the scheduled record is delivered")
     with store.share_group("workers", "jobs") as workers:
         counts = {record.value: record.delivery_count for record in workers.records(until="end")}
-    assert (counts[b"retried"], counts[b"deferred"]) == (2, 1)
+    assert counts[b"retried"] == 2
+    assert counts[b"deferred"] == 1
     assert not {b"accepted", b"rejected"} & set(counts)
     store.compact(purge=True)
     assert values(store, "transactions") == [b"committed"]
@@ -199,7 +202,8 @@ def test_tasks_and_queues_continue(
     assert values(store, "joined") == values(store, "named") == [b"job"]
     store.admin.delete_group("idle")
     store.compact()
-    assert (values(store, "joined"), values(store, "named")) == ([], [b"job"])
+    assert values(store, "joined") == []
+    assert values(store, "named") == [b"job"]
 
     app, parse = release_stores.tasks_of(store)
     with closing(app):

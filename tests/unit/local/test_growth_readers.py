@@ -66,7 +66,8 @@ def test_a_record_is_found_when_the_journal_cannot_name_its_log(
     store: Store, monkeypatch: pytest.MonkeyPatch, follow: Follow, between: str
 ) -> None:
     monkeypatch.setattr(changes, "FRAMES_PER_LOG", 2)
-    topic, other = store.topic("t", partitions=3), store.topic("other")
+    topic = store.topic("t", partitions=3)
+    other = store.topic("other")
     take = follow(topic)
     topic.append(b"first", partition=2)
     assert len(take()) == 1
@@ -157,7 +158,8 @@ def test_heartbeat_rounds_pause_while_a_member_waits_alone(
         real_round(service)
 
     monkeypatch.setattr(HeartbeatService, "round", counted)
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     with store.consumer_group("g", topic) as group:
         topic.append(b"x")
         assert group.poll(timeout=0)
@@ -190,7 +192,8 @@ def test_heartbeat_rounds_pause_while_a_member_waits_alone(
 
 @pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
 def test_trimming_another_topic_costs_a_group_nothing_per_partition(store: Store, kind: str) -> None:
-    other, costs = store.topic("other"), []
+    other = store.topic("other")
+    costs = []
     for count in (2, 100):
         with getattr(store, kind)(f"g{count}", store.topic(f"t{count}", partitions=count)) as group:
             for _ in range(2):
@@ -202,7 +205,8 @@ def test_trimming_another_topic_costs_a_group_nothing_per_partition(store: Store
 
 
 def test_a_trim_wakes_no_member(store: Store) -> None:
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     topic.append(b"x")
     engine.wakeup.page.arm(0, 1)
     topic.delete_records({0: 1})
@@ -212,9 +216,11 @@ def test_a_trim_wakes_no_member(store: Store) -> None:
 
 
 def test_changes_name_the_logs_of_a_topic_that_is_trimmed_altered_or_created(store: Store) -> None:
-    topic, engine = store.topic("t", partitions=2), engine_of(store)
+    topic = store.topic("t", partitions=2)
+    engine = engine_of(store)
     topic.append(b"x", partition=1)
-    tracker, logs = changes.Changes(engine, engine.positions()), list(engine.topic("t").log_ids)
+    tracker = changes.Changes(engine, engine.positions())
+    logs = list(engine.topic("t").log_ids)
     for change, expected in (
         (lambda: topic.delete_records({1: 1}), logs[1:]),
         (lambda: topic.alter(partitions=3), [*logs, logs[1] + 1]),

@@ -76,7 +76,8 @@ def test_pending_writes_do_not_time_out(store: kafkalite.Store, manual_clock: Ma
 
 
 def test_due_times_follow_the_calendar(store: kafkalite.Store, manual_clock: ManualClock) -> None:
-    later, expiring = store.topic("later"), store.topic("expiring", retention_ms=1000 * HOUR)
+    later = store.topic("later")
+    expiring = store.topic("expiring", retention_ms=1000 * HOUR)
     later.append(b"v", delay=HOUR)
     expiring.append(b"v")
     with store.share_group("g", "t") as group:

@@ -52,7 +52,8 @@ def test_records_settings_and_groups_follow(shop: kafkalite.Store, copy: kafkali
     assert Mirror(shop.path, copy.path, sync_settings=True).run(until="end") == (3, 0)
     assert rows(copy) == rows(shop)
     settings = copy.topic("orders").settings
-    assert (settings["cleanup_policy"], settings["message_timestamp_type"]) == ("compact,delete", "CreateTime")
+    assert settings["cleanup_policy"] == "compact,delete"
+    assert settings["message_timestamp_type"] == "CreateTime"
 
 
 def test_it_follows_until_it_is_stopped(
@@ -92,7 +93,8 @@ def test_groups_go_forwards_only_once_they_were_used_in_the_copy(shop: kafkalite
 
 def test_offsets_of_groups_are_translated(open_store: OpenStore, tmp_path: Path) -> None:
     """The source begins behind 0, and the copy has records of another program in between."""
-    shop, copy = open_store(tmp_path / "shop.klite"), open_store(tmp_path / "copy.klite")
+    shop = open_store(tmp_path / "shop.klite")
+    copy = open_store(tmp_path / "copy.klite")
     orders = shop.topic("orders")
     orders.append_many([b"%d" % n for n in range(50)])
     orders.delete_records({0: 20})
@@ -232,7 +234,8 @@ def test_a_full_target_is_waited_for(
     with caplog.at_level(logging.WARNING):
         assert mirroring.run().records == 101
     begin, end_ = (message for message in caplog.messages if message.startswith("mirroring"))
-    assert (begin.endswith("the disk is full"), end_.startswith("mirroring works again")) == (True, True)
+    assert begin.endswith("the disk is full") is True
+    assert end_.startswith("mirroring works again") is True
     assert rows(copy) == rows(shop)
 
 
@@ -256,7 +259,8 @@ def test_a_mirror_that_is_fenced_after_a_stall_continues(
     shop: kafkalite.Store, copy: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Apache Kafka fences the producer of a transaction that an outage has kept open for a minute."""
-    commit, later = mirror.MirrorSession._commit, time.time() + 3600
+    commit = mirror.MirrorSession._commit
+    later = time.time() + 3600
 
     def stalling(session: mirror.MirrorSession, records: mirror.MirrorCommit) -> int:
         monkeypatch.setattr(mirror.MirrorSession, "_commit", commit)
@@ -274,7 +278,8 @@ def test_a_mirror_that_its_own_late_claim_fences_continues(
     shop: kafkalite.Store, copy: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mirror, "RETRY_SECONDS", 0.0)
-    start, sessions = mirror.MirrorSession.__init__, []
+    start = mirror.MirrorSession.__init__
+    sessions = []
 
     def start_session(session: mirror.MirrorSession, *arguments: Any) -> None:
         sessions.append(session)

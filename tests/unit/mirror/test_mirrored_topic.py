@@ -101,7 +101,8 @@ def test_a_mirror_does_not_continue_after_a_repartition(
     shop.close()
     copy.close()
     kafkalite.repartition((shop if side == "source" else copy).path, "t", 2)
-    shop, copy = open_store(shop.path), open_store(copy.path)
+    shop = open_store(shop.path)
+    copy = open_store(copy.path)
     with pytest.raises((errors.OffsetConflictError, errors.TopicSettingsError), match="repartitioned"):
         run(shop, copy)
     copy.delete_topic("t")
@@ -143,7 +144,8 @@ def test_an_open_transaction_in_the_copy_hides_neither_records_nor_offsets(shop:
     transaction = OpenTransaction(copy, "u")
     shop.topic("u").append_many([b"1", b"2", b"3"])
     shop.admin.alter_offsets("g", {TopicPartition("u", 0): 2})
-    assert [run(shop, copy), run(shop, copy)] == [(3, 0), (0, 0)]
+    assert run(shop, copy) == (3, 0)
+    assert run(shop, copy) == (0, 0)
     transaction.end(is_commit=False)
     assert [record.value for record in copy.topic("u").read(start=offsets(copy, "g")[0] or 0)] == [b"3"]
 
@@ -182,7 +184,8 @@ def test_a_mirror_continues_after_a_deletion_under_temporary_settings(
     shop: Store, copy: Store, is_compacted: bool, count: int
 ) -> None:
     run(shop, copy)
-    topic, numbers = shop.topic("t"), range(20 - count, 20)
+    topic = shop.topic("t")
+    numbers = range(20 - count, 20)
     topic.alter(key_index=True, cleanup_policy="compact" if is_compacted else "delete")
     for number in () if is_compacted else numbers:
         topic.delete_key(b"%d" % number)

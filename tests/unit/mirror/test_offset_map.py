@@ -26,7 +26,8 @@ def test_find_returns_a_mapped_offset_at_or_before_the_requested_one(steps: list
     for records, gap, other_gap in steps:
         offsets.add(range(source, source + records), target)
         copies |= dict(zip(range(source, source + records), range(target, target + records), strict=True))
-        source, target = source + records + gap, target + records + other_gap
+        source = source + records + gap
+        target = target + records + other_gap
     assert len(offsets.runs) <= MAX_RUNS
     for offset in range(source):
         known, translated = offsets.find(offset)

@@ -97,9 +97,11 @@ def test_settings_are_set_at_creation_and_later_only_on_request(
     before = dict(copy.settings)
     run_with(a, center, lambda: (a.topic("t").alter(retention_ms=10**9, partitions=3), add(a)))
     run(a, center)
-    assert (copy.settings, copy.partition_count) == (before, 2)
+    assert copy.settings == before
+    assert copy.partition_count == 2
     run(a, center, sync_settings=True)
-    assert (copy.settings, copy.partition_count) == (a.topic("t").settings, 3)
+    assert copy.settings == a.topic("t").settings
+    assert copy.partition_count == 3
     assert "changed topic 't' of the target: retention_ms=1000000000, retention_bytes=10000000" in caplog.text
     add(a)
     run(a, center)
@@ -108,21 +110,24 @@ def test_settings_are_set_at_creation_and_later_only_on_request(
 
 @pytest.mark.parametrize("counts", [(1, 1), (1, 3), (3, 2)])
 def test_sources_with_the_same_names_share_a_topic(gateway: Gateway, center: Store, counts: tuple[int, int]) -> None:
-    a, b = gateway("a", partitions=counts[0]), gateway("b", partitions=counts[1], retention_ms=10**9)
+    a = gateway("a", partitions=counts[0])
+    b = gateway("b", partitions=counts[1], retention_ms=10**9)
     add(a)
     run_with(a, center, lambda: (add(b), run(b, center), add(a)))  # neither fences the other
     for store in (b, a, b):
         add(store)
         run(store, center)
     assert_has_all(center, a, b)
-    assert (center.topic("t").partition_count, center.topic("t").settings["retention_ms"]) == (counts[0], -1)
+    assert center.topic("t").partition_count == counts[0]
+    assert center.topic("t").settings["retention_ms"] == -1
 
 
 @pytest.mark.parametrize("step", ["create", "read"])
 def test_another_mirror_starts_at_the_same_moment(
     gateway: Gateway, center: Store, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    a, b = gateway("a", partitions=3), gateway("b", partitions=2, retention_ms=10**9)
+    a = gateway("a", partitions=3)
+    b = gateway("b", partitions=2, retention_ms=10**9)
     owner, name = (mirror.MirroredTopic, "_source_settings") if step == "create" else (mirror, "read_after_barrier")
     real = getattr(owner, name)
 
@@ -196,7 +201,8 @@ def test_two_topics_of_one_source_are_merged(gateway: Gateway, center: Store) ->
         add(a, 5, "u")
         a.admin.alter_offsets("g", {TopicPartition("u", 0): 5})
         assert run(a, center, rename={"u": "t"}) == 7
-    assert (len(list(center.topic("t").read())), center.admin.groups()) == (14, [])
+    assert len(list(center.topic("t").read())) == 14
+    assert center.admin.groups() == []
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])
@@ -213,7 +219,8 @@ def test_a_group_does_not_skip_the_records_of_a_source_that_joins(
         add(a)
         a.admin.alter_offsets("g", {TopicPartition("t", 0): 6})
 
-    a, b = gateway("a"), gateway("b")
+    a = gateway("a")
+    b = gateway("b")
     add(a)
     add(b)
     a.admin.alter_offsets("g", {TopicPartition("t", 0): 2})
@@ -223,7 +230,8 @@ def test_a_group_does_not_skip_the_records_of_a_source_that_joins(
 
 
 def test_a_compacted_copy_has_one_source(gateway: Gateway, center: Store) -> None:
-    a, b = gateway("a", cleanup_policy="compact"), gateway("b")
+    a = gateway("a", cleanup_policy="compact")
+    b = gateway("b")
     for store in (a, b):
         add(store)
     run(a, center)
@@ -239,7 +247,8 @@ def test_a_compacted_copy_has_one_source(gateway: Gateway, center: Store) -> Non
 
 
 def test_a_shared_copy_does_not_follow_the_settings_of_one_source(gateway: Gateway, center: Store) -> None:
-    a, b = gateway("a"), gateway("b")
+    a = gateway("a")
+    b = gateway("b")
     with pytest.raises(TopicSettingsError, match="omit sync_settings"):
         run_with(a, center, lambda: (run(b, center), a.topic("t").alter(retention_ms=1)), sync_settings=True)
     assert center.topic("t").settings["retention_ms"] == -1
@@ -302,7 +311,8 @@ def test_a_named_mirror_copies_no_group_offsets(gateway: Gateway, center: Store)
     a = gateway("a")
     add(a)
     a.admin.alter_offsets("g", {TopicPartition("t", 0): 2})
-    assert (run(a, center, name="a"), center.admin.groups()) == (3, [])
+    assert run(a, center, name="a") == 3
+    assert center.admin.groups() == []
 
 
 def test_a_gateway_needs_only_the_documented_permissions(gateway: Gateway, center: Store) -> None:

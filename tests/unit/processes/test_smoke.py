@@ -145,7 +145,8 @@ def test_a_worker_pool_handles_each_record_and_keeps_dead_letters(store: kafkali
 
 
 def test_a_kafka_client_loses_nothing_when_the_server_is_killed(store: kafkalite.Store) -> None:
-    topic, sent = store.topic("orders"), [b"%d" % number for number in range(100)]
+    topic = store.topic("orders")
+    sent = [b"%d" % number for number in range(100)]
     with command("serve", store.path, "--port", 0) as server:
         until(lambda: any("is served at" in line for line in server.complaints), "the server listens")
         (address,) = re.findall(r"127\.0\.0\.1:\d+", " ".join(server.complaints))

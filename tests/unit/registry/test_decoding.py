@@ -111,7 +111,9 @@ def test_a_value_out_of_range_nulls_only_its_column(
         ((field_value, number, whole, error),) = store.sql(
             f"SELECT {column}, n, _value, _error FROM t WHERE _offset = {offset}"
         )
-        assert (field_value, number, json.loads(whole)) == (None, 7, row)
+        assert field_value is None
+        assert number == 7
+        assert json.loads(whole) == row
         assert f"{column!r} cannot be decoded: {stored!r} is out of range for {name}" in error
 
 
@@ -124,7 +126,8 @@ def test_a_protobuf_time_out_of_range_nulls_only_its_column(
     store.topic("t").append(value)
     assert printed(store, value) == {"f": {"seconds": 1_700_000_000_000, "nanos": 0}, "n": 7}
     ((field_value, number, error),) = store.sql("SELECT f, n, _error FROM t")
-    assert (field_value, number) == (None, 7)
+    assert field_value is None
+    assert number == 7
     assert "'f' cannot be decoded" in error
 
 
@@ -140,4 +143,7 @@ def test_nan_and_infinities_are_strings_in_json(store: kafkalite.Store, append: 
     expected = {"d": "Infinity", "a": ["NaN", "-Infinity", None, 1.5]}
     assert printed(store, value) == expected
     ((top, nested, cast, whole),) = store.sql("SELECT d, a, (a->>1)::DOUBLE, _value FROM t")
-    assert (top, json.loads(nested), cast, json.loads(whole)) == (math.inf, expected["a"], -math.inf, expected)
+    assert top == math.inf
+    assert json.loads(nested) == expected["a"]
+    assert cast == -math.inf
+    assert json.loads(whole) == expected

@@ -21,7 +21,8 @@ def test_an_avro_namespace_is_not_copied_without_limit(registry: Registry, names
     text = json.dumps(record(**types) | names)
     for path in ("/subjects/s/versions", "/compatibility/subjects/s/versions"):
         status, answer = call(registry, "POST", path, {"schema": text})
-        assert (status, "shorten them" in answer["message"]) == (422, True)
+        assert status == 422
+        assert "shorten them" in answer["message"]
     with pytest.raises(ValueError, match="shorten them"):
         avro.parse(text, ())
 

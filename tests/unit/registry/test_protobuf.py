@@ -35,7 +35,8 @@ def shop() -> Any:
 def test_protobuf_with_references_round_trips(shop: Any, registry: Registry, client: SchemaRegistryClient) -> None:
     with SchemaRegistryClient({"url": registry.url}) as other:
         for name, fields in (("shop.Order", {"city": {"name": "Oslo"}}), ("shop.Order.Refund", {"reason": "late"})):
-            data, kind = serialized(client, shop, name, **fields), message_class(shop, name)
+            data = serialized(client, shop, name, **fields)
+            kind = message_class(shop, name)
             for reader in (client, other):
                 assert ProtobufDeserializer(kind, schema_registry_client=reader)(data, VALUE) == kind(**fields)
         latest = other.get_latest_version("orders-value").schema
@@ -128,7 +129,9 @@ def test_protobuf_types_become_sql_types(shop: Any, store: kafkalite.Store, clie
     assert [types[name] for name in columns] == [column[0] for column in columns.values()]
     full, empty, refund = store.sql("SELECT *, _key->>'id' AS id FROM orders")
     assert [(full[name], empty[name]) for name in columns] == [column[2:] for column in columns.values()]
-    assert (refund["reason"], refund["item"], refund["id"]) == ("late", None, "2")
+    assert refund["reason"] == "late"
+    assert refund["item"] is None
+    assert refund["id"] == "2"
     assert next(store.sql("SELECT serial, price FROM orders EMIT CHANGES")) == (2**64 - 1, Decimal("-10.50"))
 
 
@@ -146,7 +149,9 @@ def test_the_console_decodes_and_searches_keys_and_values(
     store.topic("orders").append_many([serialized(client, shop, "shop.Order", size=n) for n in (0, 1)], keys=[key] * 2)
     with api_of(store) as api:
         (record,) = api("search", topic="orders", selection={"text": "large"})["records"]
-    assert (record["offset"], record["key"]["text"], record["value"]["type"]) == (1, '{"id":3}', "json")
+    assert record["offset"] == 1
+    assert record["key"]["text"] == '{"id":3}'
+    assert record["value"]["type"] == "json"
 
 
 def test_consume_decodes_avro_and_protobuf(shop: Any, tmp_path: Path) -> None:

@@ -101,4 +101,5 @@ def test_the_commands_manage_users_and_acls(store: kafkalite.Store, url: str, tm
     assert "may do nothing" in run("admin", "acl delete eve")
     run("admin", "acl clear")
     run("admin", "user delete eve")
-    assert (store.admin.users(), store.admin.acls()) == (["admin", "bob"], [])
+    assert store.admin.users() == ["admin", "bob"]
+    assert store.admin.acls() == []

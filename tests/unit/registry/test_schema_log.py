@@ -10,7 +10,8 @@ def version(subject: str, schema_id: int) -> Change:
 
 
 def test_a_request_is_retried_after_a_concurrent_append(store: kafkalite.Store) -> None:
-    log, other = SchemaLog(store), SchemaLog(store)
+    log = SchemaLog(store)
+    other = SchemaLog(store)
     ids = []
 
     def decide(subjects: RegistryState) -> tuple[int, list[Change]]:
@@ -25,7 +26,8 @@ def test_a_request_is_retried_after_a_concurrent_append(store: kafkalite.Store) 
 
 
 def test_a_registry_reloads_after_records_were_removed(store: kafkalite.Store) -> None:
-    log, other = SchemaLog(store), SchemaLog(store)
+    log = SchemaLog(store)
+    other = SchemaLog(store)
     other.run(lambda _: (None, [version("a", 1), version("b", 2), version("c", 3)]))
     store.topic("_schemas").delete_records({0: 2})
     assert log.run(lambda subjects: (subjects.names(), ())) == ["c"]

@@ -224,7 +224,8 @@ def test_compatibility_levels(
         assert not client.test_compatibility_all_versions("s", refused)
         with pytest.raises(SchemaRegistryError) as raised:
             client.register_schema("s", refused)
-        assert (raised.value.http_status_code, raised.value.error_code) == (409, 409)
+        assert raised.value.http_status_code == 409
+        assert raised.value.error_code == 409
 
 
 @pytest.mark.slow
@@ -272,7 +273,8 @@ def test_schema_references(client: SchemaRegistryClient, registry: Registry) -> 
     text = '{"type": "record", "name": "Order", "fields": [{"name": "by", "type": "User"}]}'
     reference = {"name": "User", "subject": "user", "version": 1}
     status, answer = call(registry, "POST", "/subjects/o/versions", {"schema": text, "references": [reference]})
-    assert (status, answer["references"]) == (200, [reference])
+    assert status == 200
+    assert answer["references"] == [reference]
     assert answer["id"] > user_id
     assert call(registry, "GET", "/subjects/user/versions/1/referencedby") == (200, [answer["id"]])
     assert call(registry, "DELETE", "/subjects/user")[1]["error_code"] == 42206
@@ -350,7 +352,8 @@ def test_a_read_only_registry_refuses_changes(client: SchemaRegistryClient) -> N
 def test_errors_have_confluents_codes(registry: Registry, method: str, path: str, body: Any, code: int) -> None:
     assert call(registry, "POST", "/subjects/known/versions", {"schema": '"int"'})[0] == 200
     status, answer = call(registry, method, path, body)
-    assert (answer["error_code"], status) == (code, int(str(code)[:3]))
+    assert answer["error_code"] == code
+    assert status == int(str(code)[:3])
     assert answer["message"]
     assert answer["message"].startswith("Invalid schema") == (code == 42201)
     assert call(registry, "GET", "/subjects") == (200, ["known"])
@@ -364,7 +367,8 @@ def test_a_schema_that_the_topic_cannot_hold_is_refused(store: kafkalite.Store, 
 
 def test_a_request_without_a_length_ends_the_connection(registry: Registry) -> None:
     status, answer = call(registry, "GET", "/", None, Transfer_Encoding="chunked")
-    assert (status, answer["error_code"]) == (411, 411)
+    assert status == 411
+    assert answer["error_code"] == 411
 
 
 def test_web_pages_get_no_answer(registry: Registry) -> None:
@@ -409,9 +413,11 @@ def test_the_first_user_makes_a_running_registry_require_logins(store: kafkalite
         store.admin.add_user("alice", "secret")
         assert call(plain, "GET", "/subjects")[0] == 403  # it does not ask for passwords without TLS
     assert call(registry, "POST", "/subjects/s/versions", {"schema": '"int"'})[0] == 401
-    assert (status("secret"), status("wrong")) == (200, 401)
+    assert status("secret") == 200
+    assert status("wrong") == 401
     store.admin.add_user("alice", "changed")
-    assert (status("secret"), status("changed")) == (401, 200)
+    assert status("secret") == 401
+    assert status("changed") == 200
 
 
 @pytest.mark.slow
@@ -428,7 +434,8 @@ def test_schemas_are_read_while_a_registration_waits(store: kafkalite.Store, reg
 def test_a_large_invalid_json_schema_is_refused(registry: Registry) -> None:
     schema = json.dumps({"required": [{"a": number} for number in range(50_000)]})
     status, answer = call(registry, "POST", "/subjects/s/versions", {"schema": schema, "schemaType": "JSON"})
-    assert (status, "#/required" in answer["message"]) == (422, True)
+    assert status == 422
+    assert "#/required" in answer["message"]
 
 
 def test_registries_on_one_store_give_out_the_same_ids(store: kafkalite.Store) -> None:
@@ -503,7 +510,8 @@ def test_acls_for_the_topic_of_schemas_say_who_may_read_and_change_them(store: k
         ):
             assert asked("bob", method, path, change)[0] == 403
         status, answer = asked("carol", "GET", "/subjects")
-        assert (status, answer["error_code"]) == (403, 40301)
+        assert status == 403
+        assert answer["error_code"] == 40301
         assert "READ on TOPIC '_schemas'" in answer["message"]
         store.admin.add_acls(kafkalite.Acl("User:carol", "READ", "TOPIC", "*"))
         assert asked("carol", "GET", "/subjects") == (200, ["s"])

@@ -39,7 +39,8 @@ def test_a_topic_of_confluents_registry_is_continued(store: kafkalite.Store) -> 
         assert call(registry, "GET", "/schemas/ids/9")[1]["schemaType"] == "PROTOBUF"
         assert call(registry, "GET", "/config") == (200, {"compatibilityLevel": "FULL"})
         status, answer = call(registry, "POST", "/subjects/new/versions", {"schema": '"string"'})
-        assert (status, answer["id"]) == (200, 10)
+        assert status == 200
+        assert answer["id"] == 10
         call(registry, "POST", "/subjects/new/versions", {"schema": '"int"'})
         call(registry, "PUT", "/config", {"compatibility": "NONE"})
         assert call(registry, "DELETE", "/subjects/s/versions/2") == (200, 2)

@@ -28,7 +28,8 @@ async def test_a_result_is_rows_or_a_table(path: Path) -> None:
         orders = await store.topic("orders", value=kafkalite.MSGPACK)
         await orders.append_many([{"n": number} for number in range(1500)])
         result = await store.sql("SELECT n FROM orders WHERE n >= ? ORDER BY n", [100], topics=[orders])
-        assert (result.columns, result.is_endless) == (("n",), False)
+        assert result.columns == ("n",)
+        assert result.is_endless is False
         assert (await result.arrow()).num_rows == 1400
         assert [row["n"] async for row in result] == list(range(100, 1500))
         with pytest.raises(QueryError, match="ordrs"):
@@ -48,7 +49,8 @@ async def test_a_task_that_waits_can_be_canceled(path: Path) -> None:
         with pytest.raises(asyncio.CancelledError):
             await waiting
         await orders.append_many([{"n": 2}, {"n": 3}])
-        assert [await anext(changes), await anext(changes)] == [(2,), (3,)]
+        assert await anext(changes) == (2,)
+        assert await anext(changes) == (3,)
 
 
 @in_loop

@@ -41,7 +41,8 @@ def test_values_and_types_come_back(store: kafkalite.Store) -> None:
         "times": [[NOON, None], None],
         "missing": pa.array([None, None], pa.float64()),
     }
-    topic, table = store.topic("t"), pa.table(columns)
+    topic = store.topic("t")
+    table = pa.table(columns)
     topic.append_table(table)
     assert topic.to_arrow().read_all().select(list(columns)) == table
     assert store.sql("SELECT * FROM t").arrow().select(list(columns)).to_pylist() == table.to_pylist()
@@ -136,7 +137,8 @@ def test_an_invalid_table_stores_nothing(
     monkeypatch.setattr(tables, "COMMIT_ROWS", 2)
     with pytest.raises(error, match=text):
         store.topic("t").append_table(table, **arguments)
-    assert (values(store), store.topics()) == ([], ["t"])
+    assert values(store) == []
+    assert store.topics() == ["t"]
 
 
 def test_an_error_in_a_stream_says_what_was_stored(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:

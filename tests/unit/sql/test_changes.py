@@ -135,10 +135,14 @@ def test_a_row_that_leaves_the_result_is_retracted_once(store: kafkalite.Store, 
     changes = store.sql("SELECT _key AS name, city FROM customers WHERE city = 'Oslo' EMIT CHANGES")
     assert changes.may_retract
     row = next(changes)
-    assert (row, row.key, row.deleted) == (("alice", "Oslo"), b"alice", False)
+    assert row == ("alice", "Oslo")
+    assert row.key == b"alice"
+    assert row.deleted is False
     customers.append_many([{"city": "Bergen"}, None], keys=[b"alice", b"bob"])  # bob was never in the result
     row = pickle.loads(pickle.dumps(next(changes)))
-    assert (row, row.key, row.deleted) == (("alice", None), b"alice", True)
+    assert row == ("alice", None)
+    assert row.key == b"alice"
+    assert row.deleted is True
     customers.append_many([None, {"city": "Oslo"}], keys=[b"alice", b"carol"])
     assert next(changes) == ("carol", "Oslo")
 
@@ -184,8 +188,10 @@ def test_columns_have_the_names_of_other_queries(store: kafkalite.Store) -> None
         """SELECT N, n + 1, upper(item), _timestamp, _headers['a'], o.item FROM "order-events" o""",
         """SELECT upper(Item), N, count(*), sum(n) + 1 FROM "order-events" GROUP BY n, item""",
     ):
-        row, expected = next(store.sql(f"{text} EMIT CHANGES")), next(store.sql(text))
-        assert (row.columns, tuple(row)) == (expected.columns, tuple(expected))
+        row = next(store.sql(f"{text} EMIT CHANGES"))
+        expected = next(store.sql(text))
+        assert row.columns == expected.columns
+        assert tuple(row) == tuple(expected)
 
 
 def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:

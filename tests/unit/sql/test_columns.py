@@ -220,7 +220,8 @@ def test_too_many_fields_must_be_named(store: kafkalite.Store, monkeypatch: pyte
     monkeypatch.setattr("kafkalite.formats.tables.layout.MAX_FIELDS", 2)
     hide(store, {"a": 1, "b": 2}, {"c": 3})
     result = store.sql("SELECT sum(c) FROM t")
-    assert (list(result), result.warnings) == ([(3,)], [])
+    assert list(result) == [(3,)]
+    assert result.warnings == []
     with pytest.raises(QueryError, match="such as 'c'"):
         list(store.sql("SELECT * FROM t"))
 
@@ -233,7 +234,8 @@ def test_invalid_records_cause_a_warning(store: kafkalite.Store) -> None:
     assert warning.startswith("2 invalid records")
     assert "topic 't', partition 0, offset 7" in warning
     result = store.sql("SELECT sum(x), count(_error) FROM t WHERE _offset IN (6, 7, 8)")
-    assert (list(result), result.warnings) == ([(None, 2)], [])
+    assert list(result) == [(None, 2)]
+    assert result.warnings == []
 
 
 def test_binary_keys_stay_distinct(store: kafkalite.Store) -> None:
@@ -279,7 +281,8 @@ def test_type_names_are_those_of_duckdb() -> None:
         for text in types:
             name = declared_types(f"x {text}")["x"]
             expected, actual = reference.sql(f"SELECT NULL::{text}, NULL::{name}").types
-            assert (actual, type_name(str(expected))) == (expected, name)
+            assert actual == expected
+            assert type_name(str(expected)) == name
     assert type_name("INTERVAL") is None
 
 
@@ -328,10 +331,12 @@ def test_a_typed_handle_gives_sql_types(store: kafkalite.Store) -> None:
 def test_pinned_columns_do_not_become_text(store: kafkalite.Store) -> None:
     fill(store, [{"n": 1, "text": "a", "empty": None}])
     layout = SourceTopic(store, "t", []).layout(["n", "empty"])
-    version, chunk = layout.version, last_chunk(store, {"n": 2.5, "text": 1, "empty": True}, {"n": "x", "late": 1})
+    version = layout.version
+    chunk = last_chunk(store, {"n": 2.5, "text": 1, "empty": True}, {"n": "x", "late": 1})
     batch, invalid, _ = layout.read(chunk, ["n", "text", "empty"], find_fields=True, pinned=True)
     assert batch.to_pydict() == {"n": [2.5, None], "text": ["1", None], "empty": [True, None]}
-    assert (list(invalid), layout.version > version) == ([1], True)
+    assert list(invalid) == [1]
+    assert layout.version > version
     assert layout.types() == {"n": "DOUBLE", "text": "VARCHAR", "empty": "BOOLEAN", "late": "BIGINT", "_key": "VARCHAR"}
 
 

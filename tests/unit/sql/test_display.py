@@ -26,7 +26,9 @@ def shown(thing: Any) -> tuple[list[str], str]:
 def test_a_result_shows_its_first_rows_and_keeps_them(store: kafkalite.Store) -> None:
     result = store.sql("SELECT n, text FROM t ORDER BY n")
     lines, html = shown(result)
-    assert (lines[:2], lines[-1], html.count("<tr>")) == (["n   text", r"0   <b>\n"], "(the first 20 rows)", 21)
+    assert lines[:2] == ["n   text", r"0   <b>\n"]
+    assert lines[-1] == "(the first 20 rows)"
+    assert html.count("<tr>") == 21
     first = [next(result) for _ in range(1500)]
     assert shown(result)[0] == lines
     assert len(result.arrow()) == 2500
@@ -47,7 +49,8 @@ def test_showing_a_result_neither_waits_nor_raises(store: kafkalite.Store) -> No
 def test_a_tail_shows_its_records_and_keeps_them(store: kafkalite.Store, count: int, note: str) -> None:
     tail = store.topic("t", value=kafkalite.JSON).tail(count)
     lines, html = shown(tail)
-    assert (lines[-1], html.count("<tr>")) == (note, len(lines) - 1)
+    assert lines[-1] == note
+    assert html.count("<tr>") == len(lines) - 1
     assert [record.offset for record in tail] == list(range(2500 - count, 2500))
 
 

@@ -30,7 +30,8 @@ def test_parquet_keeps_values_and_types(store: kafkalite.Store, tmp_path: Path) 
     query = rf"SELECT {SCALARS}, MAP {{'k': '\xFF'::BLOB}} AS m, [1.50] AS l, {{'a': 1}} AS s, 1 AS total FROM range(3)"
     assert store.sql(query).to_parquet(tmp_path / "out.parquet") == 1
     with duckdb.connect() as database:
-        expected, exported = database.sql(query), database.read_parquet(str(tmp_path / "out.parquet"))
+        expected = database.sql(query)
+        exported = database.read_parquet(str(tmp_path / "out.parquet"))
         assert exported.fetchall() == expected.fetchall()
         assert exported.columns == [*expected.columns[:-1], "total_1"]
         assert list(map(str, exported.types)) == ["DECIMAL(38,0)", *map(str, expected.types[1:])]
@@ -54,7 +55,8 @@ def test_a_failed_export_leaves_the_existing_file(store: kafkalite.Store, tmp_pa
         method, query, message = case
         with pytest.raises(kafkalite.KafkaliteError, match=message):
             getattr(store.sql(query), method)(path)
-        assert (list(tmp_path.iterdir()), path.read_text()) == ([path], "old")
+        assert list(tmp_path.iterdir()) == [path]
+        assert path.read_text() == "old"
 
     cases = [
         ("to_csv", "SELECT error('bad ' || n) FROM orders", "bad 1"),
@@ -78,7 +80,8 @@ def test_the_target_must_be_a_file_and_keeps_its_mode(store: kafkalite.Store, tm
     private.touch(0o600)
     mode = private.stat().st_mode
     assert result.to_csv(private) == 0
-    assert (private.read_text(), private.stat().st_mode) == ("n\n", mode)
+    assert private.read_text() == "n\n"
+    assert private.stat().st_mode == mode
 
 
 def test_the_text_of_a_query_cannot_write_a_file(store: kafkalite.Store, tmp_path: Path) -> None:

@@ -67,7 +67,9 @@ def test_other_columns_become_json(store: kafkalite.Store) -> None:
     catch_up(store, text)
     (record,) = store.topic("seen", value=Seen).read()
     assert record.value == Seen(dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [1, 2], None)
-    assert (record.key, record.timestamp_ms, record.headers) == (b"A", 1500, (("from", b"orders"),))
+    assert record.key == b"A"
+    assert record.timestamp_ms == 1500
+    assert record.headers == (("from", b"orders"),)
     catch_up(store, "INSERT INTO raw SELECT _value, _key FROM orders EMIT CHANGES")
     assert [record.value for record in store.topic("raw").read()] == [b'{"x":[1,2],"n":0.0}']
 
@@ -83,7 +85,8 @@ def test_groups_continue_where_they_stopped(store: kafkalite.Store) -> None:
         b"pot": {"item": "pot", "n": 1, "total": 2, "last": 1},
     }
     (group,) = store.admin.groups()
-    assert (f"_{group.group_id}" in store.topics(), group.lag) == (True, 0)
+    assert f"_{group.group_id}" in store.topics()
+    assert group.lag == 0
 
 
 def test_records_are_joined_when_they_are_handled(store: kafkalite.Store) -> None:
@@ -187,8 +190,11 @@ def test_groups_keep_their_fractions(store: kafkalite.Store) -> None:
 def test_a_second_run_takes_over(store: kafkalite.Store) -> None:
     orders = store.topic("orders", value=kafkalite.JSON)
     orders.append({"amount": 60})
-    first, second = store.sql(LARGE), store.sql(LARGE)
-    assert [next(first)["read"], next(first)["read"], next(second)["lag"]] == [0, 1, 0]
+    first = store.sql(LARGE)
+    second = store.sql(LARGE)
+    assert next(first)["read"] == 0
+    assert next(first)["read"] == 1
+    assert next(second)["lag"] == 0
     orders.append({"amount": 61})
     with pytest.raises(ProducerFencedError):
         next(first)
@@ -249,7 +255,8 @@ def test_the_syntax_tree_identifies_a_statement(store: kafkalite.Store) -> None:
 
 @pytest.mark.parametrize("select", ["_key, _headers, n", "*, 1 AS one", "o._key, o._headers, city"])
 def test_keys_and_headers_keep_their_bytes(store: kafkalite.Store, select: str) -> None:
-    keys, headers = [b"\xff", b"\\xff", b"", b"\0\0\0\0\x01\xc8"], (("h", b"\xfe"), ("h", None), ("g", b"\\x5c"))
+    keys = [b"\xff", b"\\xff", b"", b"\0\0\0\0\x01\xc8"]
+    headers = (("h", b"\xfe"), ("h", None), ("g", b"\\x5c"))
     store.topic("orders").append_many([b'{"n":1}'] * 4, keys=keys, headers=[headers] * 4)
     store.topic("cities", cleanup_policy="compact").append(b'{"city":"Oslo"}', key=b"\xff")
     join = "LEFT JOIN cities c ON o._key = c._key" if "city" in select else ""

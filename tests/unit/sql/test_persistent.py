@@ -68,7 +68,9 @@ def test_drop_removes_the_query_and_keeps_the_records(store: kafkalite.Store) ->
     assert list(store.sql("SELECT item, total FROM copy")) == [("pot", 2)]
     for name in ("copy", "totals"):
         store.sql(f"DROP TABLE {name} DELETE TOPIC")
-    assert (store.topics(), store.admin.groups(), read_latest(store, "_sql")) == (["_sql", "orders"], [], {})
+    assert store.topics() == ["_sql", "orders"]
+    assert store.admin.groups() == []
+    assert read_latest(store, "_sql") == {}
     with pytest.raises(QueryError, match="no query"):
         store.sql("DROP TABLE totals")
     store.sql("DROP TABLE IF EXISTS totals")
@@ -156,7 +158,10 @@ def test_a_failing_record_stops_only_its_query_until_it_is_replaced(store: kafka
         with pytest.raises(QueryError, match="topic 'orders', partition 0, offset 1: Conversion Error"):
             run(store)
     out, second = store.sql("SHOW QUERIES")
-    assert (out["status"], out["lag"], second["status"], second["lag"]) == ("failed", 2, "ok", 0)
+    assert out["status"] == "failed"
+    assert out["lag"] == 2
+    assert second["status"] == "ok"
+    assert second["lag"] == 0
     assert "offset 1" in out["error"]
     store.sql(f"CREATE OR REPLACE {CAST.format('skip')}")
     assert run(store)["out"].items() >= {"status": "ok", "read": 3, "written": 2, "failed": 1}.items()
@@ -171,9 +176,12 @@ def test_dead_letters_say_where_they_come_from(store: kafkalite.Store) -> None:
     assert run(store)["out"]["failed"] == 2
     assert values(store, "out") == [{"n": 1}, {"n": 4}]
     first, second = store.topic("out.dlq").read()
-    assert (first.value, second.key, second.headers[0]) == (b'{"item":"tea","amount":"x"}', b"\xff", ("h", b"1"))
+    assert first.value == b'{"item":"tea","amount":"x"}'
+    assert second.key == b"\xff"
+    assert second.headers[0] == ("h", b"1")
     headers = dict(second.headers)
-    assert (headers["_dlq.errors.topic"], headers["_dlq.errors.offset"]) == (b"orders", b"2")
+    assert headers["_dlq.errors.topic"] == b"orders"
+    assert headers["_dlq.errors.offset"] == b"2"
     assert b"schema 99" in (headers["_dlq.errors.message"] or b"")
 
 
@@ -228,11 +236,13 @@ def test_dead_letters_are_divided_to_fit_max_commit_bytes(store: kafkalite.Store
 
 
 def test_a_result_whose_key_or_headers_exceed_the_limit_becomes_a_dead_letter(store: kafkalite.Store) -> None:
-    keys, headers = [b"k" * 95, b"k", b"k"], [{}, {"h": b"v" * 95}, {"h": b"v"}]
+    keys = [b"k" * 95, b"k", b"k"]
+    headers = [{}, {"h": b"v" * 95}, {"h": b"v"}]
     store.topic("orders").append_many([b'{"n":1}'] * 3, keys=keys, headers=headers)
     store.topic("small", max_message_bytes=100)
     store.sql("CREATE STREAM small WITH (on_error = 'dead_letter') AS FROM orders")
-    assert (run(store)["small"]["failed"], store.topic("small").end_offsets()) == (2, {0: 1})
+    assert run(store)["small"]["failed"] == 2
+    assert store.topic("small").end_offsets() == {0: 1}
 
 
 def test_a_skipped_record_does_not_decide_the_type_of_a_column(store: kafkalite.Store) -> None:

@@ -85,7 +85,8 @@ def test_results_are_data_frames(store: kafkalite.Store, method: str, library: s
 
 def test_times_are_in_utc(store: kafkalite.Store) -> None:
     text = "SELECT current_setting('TimeZone') AS zone"
-    assert (list(store.sql(text)), store.sql(text).arrow().to_pylist()) == ([("UTC",)], [{"zone": "UTC"}])
+    assert list(store.sql(text)) == [("UTC",)]
+    assert store.sql(text).arrow().to_pylist() == [{"zone": "UTC"}]
 
 
 def test_results_are_rows_or_tables(store: kafkalite.Store) -> None:

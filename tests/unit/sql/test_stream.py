@@ -115,7 +115,8 @@ def test_a_joined_topic_is_loaded_again_if_a_tombstone_may_be_gone(
     names.append(None, key=b"0")
     remove_tombstones(store, manual_clock, "names")
     add(store, range(2))
-    assert [next(rows), next(rows)] == [(0, None), (1, "old")]
+    assert next(rows) == (0, None)
+    assert next(rows) == (1, "old")
 
 
 @pytest.mark.slow

@@ -92,7 +92,8 @@ def test_a_forwarded_tombstone_deletes_the_row_of_a_table(store: kafkalite.Store
     catch_up(store, "INSERT INTO t WITH (cleanup_policy = 'compact') SELECT _key, _headers, n FROM events EMIT CHANGES")
     assert latest(store, "t") == {b"a": None, b"b": None, b"c": {"n": None}}
     for copy, original in zip(store.topic("t").read(), events.read(until=5), strict=True):
-        assert (copy.timestamp_ms, copy.headers) == (original.timestamp_ms, original.headers)
+        assert copy.timestamp_ms == original.timestamp_ms
+        assert copy.headers == original.headers
 
 
 def test_a_stream_may_start_with_tombstones(store: kafkalite.Store) -> None:

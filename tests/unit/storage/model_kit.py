@@ -143,7 +143,8 @@ class StoreMachine(RuleBasedStateMachine):
             assert offsets.start == len(logs[partition])
             for record in topic.read(partition, start=offsets.start):
                 number = int(record.key or b"-1")
-                assert (record.value, record.timestamp_ms) == (many[number][0], many[number][2])
+                assert record.value == many[number][0]
+                assert record.timestamp_ms == many[number][2]
                 logs[partition].append((record.value, record.key, record.timestamp_ms, ()))
 
     @precondition(lambda self: self.topics)

@@ -133,7 +133,8 @@ def test_a_fault_at_each_step_has_the_same_effect(
 def test_it_holds_pythons_locks_and_uses_the_current_index(
     engine: Engine, topic: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held, begin = [], engine.index.begin
+    held = []
+    begin = engine.index.begin
 
     def watched(*arguments: Any) -> Any:
         locks = engine.locks.write, engine.locks.flush
@@ -185,7 +186,8 @@ def test_a_call_under_its_own_lock_is_refused(engine: Engine, topic: Topic, lock
 def test_the_interval_flush_and_wakeups_follow(
     open_store: OpenStore, path: Path, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, engine = used(store := open_store(path, durability="interval")), engine_of(store)
+    topic = used(store := open_store(path, durability="interval"))
+    engine = engine_of(store)
     manual_clock.advance(5)
     monkeypatch.setattr(engine.wakeup, "_send", send := Mock())
     engine.wakeup.page.arm(LOG)
@@ -202,7 +204,8 @@ def test_readers_checkpoints_and_the_next_segment_are_attended_to(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checkpoint, "CHECK_BATCHES", 10)
-    topic, engine = used(store := open_store(path, durability="none")), engine_of(store)
+    topic = used(store := open_store(path, durability="none"))
+    engine = engine_of(store)
     calls = Mock()
     for owner, name in (
         (engine.index, "check_readers"),
@@ -214,7 +217,8 @@ def test_readers_checkpoints_and_the_next_segment_are_attended_to(
     with accepted(records=320):
         for _ in range(320):
             topic.append(b"x", key=b"k")
-    assert (calls.check_readers.call_count, calls.checkpoint_later.call_count) == (5, 32)
+    assert calls.check_readers.call_count == 5
+    assert calls.checkpoint_later.call_count == 32
     while (now := engine.positions()).tail % 2**32 <= now.segment_size // 2:
         calls.prepare_later.assert_not_called()
         with accepted(records=1):
@@ -310,7 +314,8 @@ def test_an_abandoned_flush_is_written_again(engine: Engine, topic: Topic, monke
 def test_a_flush_covers_the_earlier_segment(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, engine = used(store := open_store(tmp_path / "directory")), engine_of(store)
+    topic = used(store := open_store(tmp_path / "directory"))
+    engine = engine_of(store)
     _fill_segment(engine, topic)
     engine.commit(kit.append(bytes(500)), waits=False)
     monkeypatch.setattr(disk, "flush", flush := Mock(wraps=disk.flush))
@@ -343,7 +348,8 @@ def test_damaged_rows_have_the_same_effect(
     outcomes: dict[bool, list[object]] = {True: [], False: []}
     for with_c, results in outcomes.items():
         monkeypatch.setattr(accelerator, "is_enabled", with_c)
-        topic, engine = used(store := kafkalite.connect(tmp_path / f"{with_c}.klite")), engine_of(store)
+        topic = used(store := kafkalite.connect(tmp_path / f"{with_c}.klite"))
+        engine = engine_of(store)
         for size in 0, 1, 8, 9, 19, 20, 24, 25, 256, 264, 5000:
             for expected in None, -1, 0:
                 engine.locks.write.holding(1, engine.index.write, index.put_rows, [(row, fill * size)])
@@ -376,6 +382,7 @@ def test_the_event_loop_appends_only_what_need_not_wait(tmp_path: Path) -> None:
                 with kit.busy(store._sync):
                     waiting = asyncio.create_task(topic.append(b"in a thread"))
                     await asyncio.sleep(0)
-                assert ((await topic.append(b"after it")).offset, (await waiting).offset) == (3, 2)
+                assert (await topic.append(b"after it")).offset == 3
+                assert (await waiting).offset == 2
 
     asyncio.run(main())

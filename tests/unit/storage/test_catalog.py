@@ -36,7 +36,9 @@ def test_names_that_are_refused(name: str) -> None:
 
 def test_partitions_of_one_extent_and_of_several() -> None:
     state = TopicState("t", VALUE, 1)
-    assert (state.partition_count, state.log_id(0), state.log_id(2)) == (3, 16, 18)
+    assert state.partition_count == 3
+    assert state.log_id(0) == 16
+    assert state.log_id(2) == 18
     state.update(VALUE | {"logs": [[16, 3], [40, 2]]})
     assert [state.log_id(partition) for partition in range(5)] == [16, 17, 18, 40, 41]
     assert state.settings["retention_ms"] == 5
@@ -100,7 +102,8 @@ def test_topic_names_are_sorted_and_exclude_internal_logs(engine: Engine) -> Non
 
 def test_a_setting_changed_through_one_handle_is_seen_by_others(path: Path) -> None:
     with kafkalite.connect(path) as store, kafkalite.connect(path) as other:
-        topic, handle = store.topic("t"), other.topic("t")
+        topic = store.topic("t")
+        handle = other.topic("t")
         topic.alter(retention_ms=9)
         assert handle.settings["retention_ms"] == 9
         handle.append(b"x")
@@ -141,20 +144,21 @@ def test_logs_that_are_added_join_the_last_extent_or_begin_another(
 
 
 def test_growing_is_one_commit_and_moves_no_partition(engine: Engine) -> None:
-    topic, other = (
-        catalog_changes.create_topic(engine, "a", 2, {"retention_ms": 7}),
-        catalog_changes.create_topic(engine, "b", 1, {}),
-    )
+    topic = catalog_changes.create_topic(engine, "a", 2, {"retention_ms": 7})
+    other = catalog_changes.create_topic(engine, "b", 1, {})
     before = engine.index.positions()
     catalog_changes.alter_topic(engine, topic, {"compression_type": "zstd"}, 5)
     after = engine.index.positions()
-    assert (after.commits - before.commits, after.batches - before.batches) == (1, 1)
+    assert after.commits - before.commits == 1
+    assert after.batches - before.batches == 1
     assert [topic.log_id(number) for number in range(5)] == [16, 17, 19, 20, 21]
     assert topic.extents == [[16, 2], [19, 3]]
-    assert (topic.settings["retention_ms"], topic.settings["compression_type"]) == (7, "zstd")
+    assert topic.settings["retention_ms"] == 7
+    assert topic.settings["compression_type"] == "zstd"
     catalog_changes.alter_topic(engine, topic, {}, 6)
     assert topic.extents == [[16, 2], [19, 4]]
-    assert (engine.topic("b").extents, other.log_ids) == ([[18, 1]], range(18, 19))
+    assert engine.topic("b").extents == [[18, 1]]
+    assert other.log_ids == range(18, 19)
     assert list(catalog_changes.create_topic(engine, "c", 1, {}).log_ids) == [23]
 
 
@@ -162,7 +166,8 @@ def test_settings_changed_after_growing_leave_the_partitions_alone(engine: Engin
     topic = catalog_changes.create_topic(engine, "a", 1, {})
     catalog_changes.alter_topic(engine, topic, {}, 3)
     catalog_changes.alter_topic(engine, topic, {"retention_ms": 7})
-    assert (topic.partition_count, engine.topic("a").settings["retention_ms"]) == (3, 7)
+    assert topic.partition_count == 3
+    assert engine.topic("a").settings["retention_ms"] == 7
 
 
 @pytest.mark.parametrize("count", [2, 3])
@@ -173,7 +178,8 @@ def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: i
         InvalidPartitionsError, match=rf"'a' has 3 partitions, and partitions can only be added: .* not {count}"
     ):
         catalog_changes.alter_topic(engine, topic, {"retention_ms": 7}, count)
-    assert (engine.current(topic).partition_count, topic.settings["retention_ms"]) == (3, -1)
+    assert engine.current(topic).partition_count == 3
+    assert topic.settings["retention_ms"] == -1
     assert engine.index.positions().tail == tail
 
 

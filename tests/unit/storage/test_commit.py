@@ -70,7 +70,8 @@ def test_a_group_is_one_transaction_and_one_write(engine: Engine) -> None:
 @pytest.mark.slow
 def test_other_threads_append_only_queued_operations(engine: Engine) -> None:
     committer = engine.committer
-    never_queued, queued = StoreBusyError("busy"), StoreBusyError("busy")
+    never_queued = StoreBusyError("busy")
+    queued = StoreBusyError("busy")
     operation = append(b"x")
     with held_by_thread(engine.locks.write):
         committer._withdraw([append(b"y")], never_queued)
@@ -103,12 +104,17 @@ def test_retry_during_another_threads_append_is_written_once(engine: Engine) -> 
 
 
 def test_failed_operation_does_not_affect_its_group(engine: Engine) -> None:
-    before, after = append(b"before"), append(b"after")
+    before = append(b"before")
+    after = append(b"after")
     conflicting = Operation([Append(LOG, batch(b"x")), Append(LOG + 1, batch(b"y"), None, 7)])
     together(engine, before, conflicting, after)
     assert isinstance(conflicting.error, OffsetConflictError)
-    assert (conflicting.error.expected, conflicting.error.actual) == (7, 0)
-    assert (before.offsets, after.offsets, before.error, after.error) == ([0], [1], None, None)
+    assert conflicting.error.expected == 7
+    assert conflicting.error.actual == 0
+    assert before.offsets == [0]
+    assert after.offsets == [1]
+    assert before.error is None
+    assert after.error is None
     assert ends(engine, LOG, LOG + 1) == [2, 0]
 
 
@@ -131,7 +137,8 @@ def test_single_failed_operation_writes_nothing(engine: Engine) -> None:
 
 def test_an_empty_operation_succeeds(engine: Engine) -> None:
     operation = engine.commit(Operation())
-    assert (operation.offsets, operation.error) == ([], None)
+    assert operation.offsets == []
+    assert operation.error is None
 
 
 def test_operations_are_appended_in_queue_order(engine: Engine) -> None:
@@ -149,7 +156,9 @@ def test_decide_sees_earlier_queued_operations(engine: Engine) -> None:
         seen.append(snapshot.log_end_offset(LOG))
         return [Append(LOG, batch(b"decided"))]
 
-    first, decided, last = append(b"first"), Operation(decide=decide), append(b"last")
+    first = append(b"first")
+    decided = Operation(decide=decide)
+    last = append(b"last")
     together(engine, first, decided, last)
     assert seen == [1]
     assert [operation.offsets for operation in (first, decided, last)] == [[0], [1], [2]]
@@ -159,10 +168,13 @@ def test_decide_that_raises_fails_only_its_operation(engine: Engine) -> None:
     def decide(_: Any) -> Sequence[Append]:
         raise UnknownTopicError("no such topic")
 
-    first, decided, last = append(b"first"), Operation(decide=decide), append(b"last")
+    first = append(b"first")
+    decided = Operation(decide=decide)
+    last = append(b"last")
     together(engine, first, decided, last)
     assert isinstance(decided.error, UnknownTopicError)
-    assert (first.offsets, last.offsets) == ([0], [1])
+    assert first.offsets == [0]
+    assert last.offsets == [1]
 
 
 # Conditions
@@ -174,7 +186,8 @@ def test_precondition_sees_appends_of_the_same_group(engine: Engine) -> None:
     assert [type(operation.error) for operation in operations] == [type(None)] * 2 + [OffsetConflictError, type(None)]
     error = operations[2].error
     assert isinstance(error, OffsetConflictError)
-    assert (error.expected, error.actual) == (2, 4)
+    assert error.expected == 2
+    assert error.actual == 4
 
 
 def test_preconditions_on_several_logs_are_atomic(engine: Engine) -> None:
@@ -274,7 +287,8 @@ def test_a_newer_epoch_fences_the_older_one(engine: Engine) -> None:
 
 def test_commit_that_is_partly_a_duplicate(engine: Engine) -> None:
     engine.commit(sequenced(0))
-    first, second = sequenced(0).appends[0], sequenced(0, log_id=LOG + 1).appends[0]
+    first = sequenced(0).appends[0]
+    second = sequenced(0, log_id=LOG + 1).appends[0]
     assert engine.commit(Operation([first, second])).offsets == [0, 0]
     assert ends(engine, LOG, LOG + 1) == [1, 1]
     assert frames_of(engine.place.path)[-1].is_commit
@@ -306,7 +320,8 @@ def test_the_state_of_a_producer_step_by_step() -> None:
     assert [entry[2] for entry in state.batches] == [20, 30, 40, 50, 60]
     newer = next_state(state, batch(b"x", producer_id=7, producer_epoch=1, base_sequence=0), 70)
     assert newer is not None
-    assert (newer.epoch, newer.batches) == (1, ((0, 0, 70),))
+    assert newer.epoch == 1
+    assert newer.batches == ((0, 0, 70),)
 
 
 # Rolls
@@ -338,17 +353,21 @@ def test_a_commit_larger_than_a_segment_gets_one_of_its_own(engine: Engine, size
     engine.commit(Operation([Append(LOG, sized(size))]))
     engine.commit(append(b"last"))
     values = read(engine, "t")
-    assert [values[0], values[-1]] == [b"first", b"last"]
+    assert values[0] == b"first"
+    assert values[-1] == b"last"
     assert len(values[1] or b"") > size - 200
 
 
 def test_commit_over_max_commit_bytes_fails_alone(engine: Engine) -> None:
     catalog_changes.alter_store(engine, {"max_commit_bytes": 1 << 20})
-    first, large, last = append(b"1"), Operation([Append(LOG, sized(2 << 20))]), append(b"2")
+    first = append(b"1")
+    large = Operation([Append(LOG, sized(2 << 20))])
+    last = append(b"2")
     together(engine, first, large, last)
     assert isinstance(large.error, RecordTooLargeError)
     assert "max_commit_bytes=1048576" in str(large.error)
-    assert (first.offsets, last.offsets) == ([0], [1])
+    assert first.offsets == [0]
+    assert last.offsets == [1]
 
 
 def test_commit_without_a_prepared_segment_raises_and_appends_nothing(engine: Engine) -> None:

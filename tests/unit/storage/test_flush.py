@@ -66,7 +66,8 @@ def test_a_commit_is_visible_when_it_is_durable(engine: Engine) -> None:
     engine.flush()
     positions = engine.index.positions()
     assert positions.published == positions.durable == positions.tail
-    assert (positions.flush_failed, engine.wakeup.page.flush_state()[1]) == (0, 0)
+    assert positions.flush_failed == 0
+    assert engine.wakeup.page.flush_state()[1] == 0
 
 
 def test_one_flush_covers_all_appends(engine: Engine, bad_disk: BadDisk) -> None:
@@ -150,7 +151,8 @@ def test_failed_flush_raises_and_then_recovers(
     assert engine.commit(append(b"next")).offsets == [1]
     assert rewritten == [(durable, failed.tail)]
     positions = engine.index.positions()
-    assert (positions.flush_failed, engine.wakeup.page.flush_state()[1]) == (0, 0)
+    assert positions.flush_failed == 0
+    assert engine.wakeup.page.flush_state()[1] == 0
 
 
 def test_failing_disk_refuses_appends_but_allows_reads(path: Path, bad_disk: BadDisk) -> None:
@@ -328,9 +330,13 @@ def test_a_durable_commit_is_one_transaction(engine: Engine) -> None:
     assert engine.index.env.info()["last_txnid"] == before + 1
     assert row().published == row().durable < end
     seen = engine.index.positions()
-    assert (seen.published, seen.durable, seen.flushes) == (end, end, row().flushes + 1)
+    assert seen.published == end
+    assert seen.durable == end
+    assert seen.flushes == row().flushes + 1
     engine.committer.submit([append(b"z")], 60)
-    assert (row().published, row().durable, row().flushes) == (end, end, seen.flushes)
+    assert row().published == end
+    assert row().durable == end
+    assert row().flushes == seen.flushes
 
 
 @pytest.mark.parametrize("killed", [True, False])

@@ -170,7 +170,8 @@ def test_compact_merges_a_full_store_if_that_frees_space(
     open_store: OpenStore, path: Path, is_compressible: bool
 ) -> None:
     store = open_store(path, max_store_bytes=BOUND, durability="none")
-    topic, value = store.topic("t", merge_batches=False), bytes if is_compressible else random.Random(1).randbytes
+    topic = store.topic("t", merge_batches=False)
+    value = bytes if is_compressible else random.Random(1).randbytes
     count = fill(lambda _: topic.append(value(3000)))
     topic.alter(merge_batches=True)
     with bounded(path):
@@ -192,7 +193,8 @@ def test_merging_a_full_store_stops_at_a_segment_that_a_copy_retains(open_store:
 
 def test_delete_key_may_use_the_reserve(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=BOUND, durability="none")
-    customers, clicks = store.topic("customers", key_index=True), store.topic("clicks")
+    customers = store.topic("customers", key_index=True)
+    clicks = store.topic("clicks")
     customers.append_many([VALUE * 2, b""], keys=[b"ann", b"bob"])
     fill(lambda _: clicks.append(VALUE))
     assert customers.delete_key(b"bob") == 1
@@ -201,7 +203,8 @@ def test_delete_key_may_use_the_reserve(open_store: OpenStore, path: Path) -> No
 
 def test_delete_key_makes_room(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
-    customers, clicks = store.topic("customers", key_index=True), store.topic("clicks")
+    customers = store.topic("customers", key_index=True)
+    clicks = store.topic("clicks")
     for _ in range(12):
         customers.append_many([VALUE * 4, b""], keys=[b"ann", b"bob"])
     with contextlib.suppress(StoreFullError):
@@ -219,7 +222,9 @@ def test_the_cleaner_may_replace_the_batches_that_delete_key_has_read(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch, cleanings: int
 ) -> None:
     store = open_store(path, durability="none")
-    topic, prepare, left = store.topic("t", key_index=True), key_deletion._Deletion.prepare, [*range(cleanings)]
+    topic = store.topic("t", key_index=True)
+    prepare = key_deletion._Deletion.prepare
+    left = [*range(cleanings)]
     for number in range(20):
         topic.append(b"", key=b"%d" % (number % 5))
 
@@ -237,7 +242,8 @@ def test_the_cleaner_may_replace_the_batches_that_delete_key_has_read(
 def test_delete_key_includes_records_that_are_scheduled_meanwhile(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, prepare = open_store(":memory:").topic("t", key_index=True), key_deletion._Deletion.prepare
+    topic = open_store(":memory:").topic("t", key_index=True)
+    prepare = key_deletion._Deletion.prepare
 
     def prepare_and_schedule(deletion: key_deletion._Deletion) -> None:
         prepare(deletion)
@@ -254,7 +260,8 @@ def test_the_cleaner_runs_while_a_key_index_is_built(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path, durability="none")
-    topic, step = store.topic("t"), key_index.KeyIndexBuilder.index_chunk
+    topic = store.topic("t")
+    step = key_index.KeyIndexBuilder.index_chunk
     keys = [b"%d" % (number % 5) for number in range(30)]
     for key in keys:
         topic.append(b"", key=key)
@@ -275,7 +282,8 @@ def test_the_cleaner_runs_while_a_key_index_is_built(
 
 def test_an_append_evicts_segments_that_are_partly_live(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=BOUND, durability="none")
-    kept, deleted = store.topic("kept"), store.topic("deleted")
+    kept = store.topic("kept")
+    deleted = store.topic("deleted")
     count = fill(lambda number: (deleted if number % 3 else kept).append(VALUE))
     engine = engine_of(store)
     with contextlib.closing(SegmentLocks(engine.place.file)) as locks:
@@ -304,14 +312,16 @@ def test_an_append_evicts_the_segments_that_it_merges(open_store: OpenStore, pat
 
 def test_an_append_that_enlarges_the_index_again_is_refused(open_store: OpenStore, path: Path) -> None:
     """Making room shrank the index, and the append enlarged it, forever."""
-    topic, key = open_store(path, max_store_bytes=BOUND, durability="none").topic("t", key_index=True), random.Random(1)
+    topic = open_store(path, max_store_bytes=BOUND, durability="none").topic("t", key_index=True)
+    key = random.Random(1)
     with bounded(path):
         fill(lambda _: topic.append_many([VALUE[:100]] * 500, keys=[key.randbytes(36) for _ in range(500)]))
 
 
 def test_a_full_queue_of_failing_jobs_drains(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=BOUND, durability="none")
-    jobs, dead = store.topic("jobs", delete_finished=True), store.topic("dead", retention_bytes=100_000)
+    jobs = store.topic("jobs", delete_finished=True)
+    dead = store.topic("dead", retention_bytes=100_000)
     count = fill(lambda _: jobs.append(VALUE[:20_000]))
     with bounded(path), store.share_group("g", jobs, dead_letter=dead) as group:
         for job in group.records(until="end"):
@@ -321,7 +331,8 @@ def test_a_full_queue_of_failing_jobs_drains(open_store: OpenStore, path: Path) 
 
 def test_appends_make_room_between_the_steps_of_a_purge(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=BOUND, durability="none")
-    readings, users = store.topic("readings", retention_bytes=1), store.topic("users", key_index=True)
+    readings = store.topic("readings", retention_bytes=1)
+    users = store.topic("users", key_index=True)
     for number in range(30):
         users.append(VALUE, key=b"ann")
         if not number % 10:

@@ -28,14 +28,19 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     with tarfile.open(archive) as files:
         files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(tmp_path)
-    path, (version, schema) = tmp_path / name, STORES[archive]
+    path = tmp_path / name
+    (version, schema) = STORES[archive]
     slot = (path / "superblock" if path.is_dir() else path).read_bytes()
-    assert (int.from_bytes(slot[8:10]), int.from_bytes(slot[88:92])) == (version, schema)  # as in docs/format.md
+    # As in docs/format.md.
+    assert int.from_bytes(slot[8:10]) == version
+    assert int.from_bytes(slot[88:92]) == schema
 
     store = open_store(path, create=False)
     orders = store.topic("orders", create=False)
     (first,) = orders.read(0)
-    assert (first.key, first.value, first.timestamp_ms) == (b"alice", b"first", TIMESTAMP_MS)
+    assert first.key == b"alice"
+    assert first.value == b"first"
+    assert first.timestamp_ms == TIMESTAMP_MS
     assert list(first.headers) == [("trace", b"\x01")]
     assert [(record.offset, record.value) for record in orders.read(1)] == [
         (offset, b"%d" % offset) for offset in range(2, 5)
@@ -54,4 +59,5 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     mails = store.topic("mails")
     assert [(record.deliver_at, record.value) for record in mails.scheduled()] == [(DUE, b"later")]
     assert not list(mails.read())
-    assert (mails.cancel(next(mails.scheduled()).schedule_id), mails.scheduled_count()) == (True, 0)
+    assert mails.cancel(next(mails.scheduled()).schedule_id) is True
+    assert mails.scheduled_count() == 0

@@ -67,7 +67,8 @@ def test_repair_leaves_other_files_alone(tmp_path: Path) -> None:
         file.write_bytes(data)
         with pytest.raises(NotAStoreError, match="If this was one, all its records were overwritten"):
             kafkalite.repair(file)
-        assert (list(tmp_path.iterdir()), file.read_bytes()) == ([file], data)
+        assert list(tmp_path.iterdir()) == [file]
+        assert file.read_bytes() == data
 
 
 def test_an_older_copy_written_over_a_closed_store_opens(tmp_path: Path) -> None:
@@ -81,7 +82,8 @@ def test_an_older_copy_written_over_a_closed_store_opens(tmp_path: Path) -> None
 
 def test_shared_folders_are_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     filled(path, 1)
-    before, new = sorted(path.parent.rglob("*")), path.parent / "new" / path.name
+    before = sorted(path.parent.rglob("*"))
+    new = path.parent / "new" / path.name
     calls = [partial(call, path) for call in (kafkalite.connect, kafkalite.repair, kafkalite.vacuum)]
     for kind in (
         *("9p", "virtiofs", "fakeowner", "fuse.grpcfuse", "vboxsf", "prl_fs", "fuse.prl_fsd", "vmhgfs"),

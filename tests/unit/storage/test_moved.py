@@ -36,7 +36,8 @@ def test_moved_store_continues_and_never_touches_a_new_store_at_its_old_path(
     assert values(new) == of_new
     assert old.check().ok
     background.finish(60)  # it may be preparing the next segment
-    stats, extents = old.admin.stats(), engine_of(old).journal.segments.extents()
+    stats = old.admin.stats()
+    extents = engine_of(old).journal.segments.extents()
     assert stats.segments == sum(extent.header is not None for extent in extents)  # a prepared one has none
     assert stats.journal_bytes == sum(extent.size for extent in extents)
     old.backup(tmp_path / "copy.klite")

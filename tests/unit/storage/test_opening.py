@@ -134,7 +134,8 @@ def test_superblock_is_marked_open_before_any_write(path: Path) -> None:
 
 
 def test_last_handle_closes_the_engine(path: Path) -> None:
-    first, second = kafkalite.connect(path), kafkalite.connect(path)
+    first = kafkalite.connect(path)
+    second = kafkalite.connect(path)
     assert engine_of(first) is engine_of(second)
     first.close()
     first.close()
@@ -180,7 +181,8 @@ def test_shared_page_of_another_boot_or_mount_is_ignored(
     """It would be believed: how far flushes came, and what members have in hand, stand there only."""
     store = kafkalite.connect(path)
     store.topic("t").append(b"x")
-    page, run = engine_of(store).wakeup.page, engine_of(store).place.run
+    page = engine_of(store).wakeup.page
+    run = engine_of(store).place.run
     page.epochs[7] = 7
     page.set_flushed(2**63, 0)
     (run / "directory").mkdir()
@@ -367,7 +369,8 @@ def test_a_moved_store_is_trusted(path: Path, tmp_path: Path, rebuilds: list[Pat
 
 def test_a_newer_format_is_refused_and_nothing_changed(path: Path) -> None:
     filled(path)
-    file, state = resolve(path).file, state_of(path)
+    file = resolve(path).file
+    state = state_of(path)
     with file.open("r+b") as stream:
         for number in range(2):
             slot = bytearray(superblock.encode(state._replace(generation=number + 8)))

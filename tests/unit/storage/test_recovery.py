@@ -113,7 +113,8 @@ def test_catalog_survives_recovery(path: Path, monkeypatch: pytest.MonkeyPatch) 
         assert store.topics() == ["t"]
         assert store.topic("t").settings["retention_ms"] == 6
         assert store.topic("t").partition_count == 4
-        assert (store.settings["durability"], store.settings["segment_bytes"]) == ("interval", 1 << 20)
+        assert store.settings["durability"] == "interval"
+        assert store.settings["segment_bytes"] == 1 << 20
         assert catalog_changes.create_topic(engine_of(store), "new", 1, {}).log_ids[0] == LOG + 7
         assert values(store) == [b"y"]
         assert store.check().ok
@@ -133,7 +134,8 @@ def test_partitions_that_were_added_survive(path: Path, monkeypatch: pytest.Monk
         state = store.topic("t")._state
         assert [state.log_id(number) - LOG for number in range(5)] == [0, 1, 3, 4, 5]
         assert state.settings["retention_ms"] == 6
-        assert (values(store), values(store, "u")) == ([b"0", b"3", b"4"], [b"between"])
+        assert values(store) == [b"0", b"3", b"4"]
+        assert values(store, "u") == [b"between"]
         store.topic("t").alter(partitions=6)
         assert catalog_changes.create_topic(engine_of(store), "new", 1, {}).log_ids[0] == LOG + 7
         assert store.check().ok

@@ -31,7 +31,9 @@ def remove(path: Path) -> None:
 def test_no_append_to_an_unlinked_file_is_acknowledged(
     tmp_path: Path, name: str, is_replaced: bool, durability
 ) -> None:
-    path, victim, copy = tmp_path / name.partition("/")[0], tmp_path / name, tmp_path / "copy"
+    path = tmp_path / name.partition("/")[0]
+    victim = tmp_path / name
+    copy = tmp_path / "copy"
     store = kafkalite.connect(path, durability=durability)
     os.utime(path, (1, 1))
     store.topic("t").append(b"v")
@@ -70,7 +72,8 @@ def test_the_check_takes_one_system_call(path: Path, open_store: OpenStore, monk
 
 @pytest.mark.parametrize("part", ["", "members", "page"])
 def test_a_removed_run_directory_is_named_and_loses_no_record(path: Path, open_store: OpenStore, part: str) -> None:
-    store, place = open_store(path), resolve(path)
+    store = open_store(path)
+    place = resolve(path)
     remove(place.run / part)
     store.topic("t").append(b"v")
     with pytest.raises(StoreFailedError, match=r"run, or a part of it, was removed.*reopen"):
@@ -91,7 +94,8 @@ def test_every_failure_is_a_kafkalite_error(tmp_path: Path, name: str, manual_cl
     store = kafkalite.connect(path)
     topic = store.topic("t", key_index=True)
     topic.append(b"v", key=b"k")
-    group, queue = store.consumer_group("g", topic).__enter__(), store.share_group("q", topic).__enter__()
+    group = store.consumer_group("g", topic).__enter__()
+    queue = store.share_group("q", topic).__enter__()
     assert group.poll(timeout=1)
     assert queue.poll(timeout=1)
     remove(tmp_path / name)

@@ -55,7 +55,8 @@ def is_released(store: Store) -> bool:
 
 
 def reads(store: Store) -> dict[str, Callable[[], object]]:
-    topic, admin = store.topic("prices"), store.admin
+    topic = store.topic("prices")
+    admin = store.admin
     return {
         "get": lambda: topic.get(b"tea"),
         "get a missing key": lambda: topic.get(b"rum"),
@@ -90,7 +91,8 @@ def reads(store: Store) -> dict[str, Callable[[], object]]:
 
 @pytest.mark.parametrize("stage", ["retired", "removed", "released"])
 def test_every_read_raises(store: Store, path: Path, stage: str) -> None:
-    calls, outcomes = reads(store), dict[str, object]()
+    calls = reads(store)
+    outcomes = dict[str, object]()
     if not Path(kafkalite.__file__).with_name("sql").exists():  # these tests also run without the optional packages
         del calls["sql"]
     for call in calls.values():

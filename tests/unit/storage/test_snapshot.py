@@ -25,7 +25,8 @@ def test_a_snapshot_shows_offsets_and_keys(store: kafkalite.Store) -> None:
     def check(snapshot: Snapshot) -> None:
         assert snapshot.topics_since(0, ())[1] == ["t"]
         assert snapshot.topic("missing") is None
-        assert (snapshot.log_start_offset(log_id), snapshot.high_watermark(log_id)) == (1, 4)
+        assert snapshot.log_start_offset(log_id) == 1
+        assert snapshot.high_watermark(log_id) == 4
         assert [row.last_offset for row in snapshot.batches(log_id, 2)] == [2, 3]
         assert [snapshot.key_offset(log_id, key) for key in (b"a", b"b", b"c")] == [2, -1, -1]
         assert [list(snapshot.key_history(log_id, key, 1, 4)) for key in (b"a", b"b", b"c")] == [[2], [1, 3], []]

@@ -35,7 +35,8 @@ def store(open_store: Open, path: Path) -> kafkalite.Store:
 
 @pytest.mark.slow
 def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: kafkalite.Store, path: Path) -> None:
-    clicks, kept = store.topic("clicks", retention_bytes=MIB), store.topic("kept")
+    clicks = store.topic("clicks", retention_bytes=MIB)
+    kept = store.topic("kept")
     with bounded(path):
         for number in range(3 * BOUND // len(VALUE)):
             clicks.append(VALUE)
@@ -102,7 +103,8 @@ def test_reopening_a_full_store_does_not_use_up_its_reserve(
 
 @pytest.mark.slow
 def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafkalite.Store, path: Path) -> None:
-    table, chooser = store.topic("table", cleanup_policy="compact", min_cleanable_dirty_ratio=1.0), random.Random(1)
+    table = store.topic("table", cleanup_policy="compact", min_cleanable_dirty_ratio=1.0)
+    chooser = random.Random(1)
     latest = {}
     with bounded(path):
         for number in range(600):
@@ -114,11 +116,13 @@ def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafka
 
 @pytest.mark.slow(wine=True)
 def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: kafkalite.Store, path: Path) -> None:
-    burst, index = store.topic("burst", key_index=True), resolve(path).index
+    burst = store.topic("burst", key_index=True)
+    index = resolve(path).index
     with bounded(path), store.consumer_group("g", store.topic("t")) as group:
         assert group.poll(timeout=0) == []
         fill(lambda n: burst.append_many([b""] * 2000, keys=[b"%d %d" % (n, key) for key in range(2000)]))
-        grown, version = index.stat().st_size, engine_of(store).last_transaction()
+        grown = index.stat().st_size
+        version = engine_of(store).last_transaction()
         assert grown > 2 * MIB
         store.delete_topic("burst")
         count = fill(lambda _: store.topic("t").append(VALUE))
@@ -132,7 +136,8 @@ def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: k
 def test_an_index_that_another_process_keeps_from_shrinking_takes_nothing_from_the_reserve(
     store: kafkalite.Store, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    burst, topic = store.topic("burst", key_index=True), store.topic("t")
+    burst = store.topic("burst", key_index=True)
+    topic = store.topic("t")
     fill(lambda n: burst.append_many([b""] * 2000, keys=[b"%d %d" % (n, key) for key in range(2000)]))
     monkeypatch.setattr(engine_of(store).locks.open, "try_exclusive", lambda: False)
     store.delete_topic("burst")
@@ -168,7 +173,8 @@ def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: 
 
 
 def test_a_checkpoint_gives_way_to_records(store: kafkalite.Store, path: Path) -> None:
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     engine._take_checkpoint()
     assert resolve(path).checkpoint.exists()
     with bounded(path):
@@ -188,7 +194,8 @@ def test_the_bound_can_be_raised_and_removed_in_a_full_store(store: kafkalite.St
 
 
 def test_an_operation_that_frees_space_overtakes_another_threads_append_that_needs_it(store: kafkalite.Store) -> None:
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     fill(lambda _: topic.append(VALUE))
     waiting = Operation([Append(engine.topic("t").log_id(0), batch(VALUE))])
     engine.committer._queue.append(waiting)
@@ -202,13 +209,15 @@ def test_an_operation_that_frees_space_overtakes_another_threads_append_that_nee
 def test_a_store_that_is_full_of_scheduled_records_delivers_all(
     store: kafkalite.Store, path: Path, manual_clock: ManualClock, is_shuffled: bool
 ) -> None:
-    topic, chooser = store.topic("t", retention_bytes=1), random.Random(1)
+    topic = store.topic("t", retention_bytes=1)
+    chooser = random.Random(1)
     with bounded(path):
         count = fill(
             lambda _: topic.append_many([b"x" * 1000] * 10, delay=chooser.randint(1, 50) if is_shuffled else 1)
         )
         manual_clock.advance(60)
-    assert (topic.scheduled_count(), topic.end_offsets()) == (0, {0: 10 * count})
+    assert topic.scheduled_count() == 0
+    assert topic.end_offsets() == {0: 10 * count}
 
 
 @pytest.mark.slow(wine=True)
@@ -216,11 +225,13 @@ def test_a_store_that_is_full_of_scheduled_records_delivers_all(
 def test_an_accepted_scheduled_record_has_room_for_its_delivery(
     store: kafkalite.Store, path: Path, manual_clock: ManualClock, settings: dict[str, int]
 ) -> None:
-    topic, chooser = store.topic("t", config=settings), random.Random(2)
+    topic = store.topic("t", config=settings)
+    chooser = random.Random(2)
     with bounded(path):
         count = fill(lambda _: topic.append(b"x" * int(10 * 20_000 ** chooser.random()), delay=chooser.randint(1, 9)))
         manual_clock.advance(20)
-    assert (topic.scheduled_count(), topic.end_offsets()) == (0, {0: count})
+    assert topic.scheduled_count() == 0
+    assert topic.end_offsets() == {0: count}
 
 
 @pytest.mark.slow
@@ -260,7 +271,8 @@ def test_a_full_store_can_cancel_scheduled_records(store: kafkalite.Store, path:
 
 
 def test_the_scheduled_records_of_a_deleted_topic_give_way_at_once(store: kafkalite.Store) -> None:
-    topic, other = store.topic("t"), store.topic("other")
+    topic = store.topic("t")
+    other = store.topic("other")
     fill(lambda _: topic.append_many([b"x" * 2000] * 50, delay=9999))
     store.delete_topic("t")
     other.append_many([VALUE] * 20)
@@ -280,7 +292,8 @@ def test_acknowledgments_of_a_full_store_never_use_up_its_reserve(open_store: Op
 
 @pytest.mark.slow
 def test_a_rebuilt_index_is_shrunk_to_fit_the_bound(store: kafkalite.Store, open_store: Open, path: Path) -> None:
-    topic, chooser = store.topic("t", key_index=True), random.Random(1)
+    topic = store.topic("t", key_index=True)
+    chooser = random.Random(1)
     fill(lambda _: topic.append_many([b""] * 500, keys=[chooser.randbytes(16) for _ in range(500)]))
     store.close()
     resolve(path).index.unlink()

@@ -22,15 +22,19 @@ def test_counters_of_a_new_store_are_zero(path: Path) -> None:
     with kafkalite.connect(path) as store:
         totals = store.admin.stats()
         assert (totals.commits, totals.batches, totals.records, totals.flushes, totals.appended_bytes) == (0,) * 5
-        assert (totals.topics, totals.partitions, totals.segments) == (0, 0, 1)
-        assert (totals.mean_flush_ms, totals.commits_per_flush) == (0.0, 0.0)
+        assert totals.topics == 0
+        assert totals.partitions == 0
+        assert totals.segments == 1
+        assert totals.mean_flush_ms == 0.0
+        assert totals.commits_per_flush == 0.0
         assert store.check().ok
 
 
 def test_appended_bytes_equal_the_frame_sizes(path: Path) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic("t")
-        before, tail = store.admin.stats(), engine_of(store).index.positions().tail
+        before = store.admin.stats()
+        tail = engine_of(store).index.positions().tail
         topic.append(bytes(1000))
         topic.append_many([bytes(10)] * 9)
         assert (
@@ -44,11 +48,14 @@ def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None
         store.topic("t").append(b"x")
         before = store.admin.stats()
     with kafkalite.connect(path) as store:
-        assert (store.admin.stats().records, store.admin.stats().commits) == (before.records, before.commits)
+        assert store.admin.stats().records == before.records
+        assert store.admin.stats().commits == before.commits
     resolve(path).index.unlink()
     with unsealed(path) as store:
         totals = store.admin.stats()
-        assert (totals.records, totals.commits, totals.flushes) == (0, 0, 0)
+        assert totals.records == 0
+        assert totals.commits == 0
+        assert totals.flushes == 0
         assert totals.era == before.era + 1
         assert [record.value for record in store.topic("t").read()] == [b"x"]
         assert store.check().ok
@@ -71,7 +78,8 @@ def test_a_failed_or_repeated_operation_is_not_counted(path: Path) -> None:
         before = store.admin.stats()
         with pytest.raises(kafkalite.OffsetConflictError):
             topic.append(b"x", expected_end_offset=7)
-        assert (store.admin.stats().commits, store.admin.stats().records) == (before.commits, before.records)
+        assert store.admin.stats().commits == before.commits
+        assert store.admin.stats().records == before.records
         assert store.check().ok
 
 
@@ -85,7 +93,8 @@ def test_stats_by_name(path: Path) -> None:
 
 def test_watch_counts_incrementally_and_drops_removed_records(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        topic, watch = store.topic("t", partitions=2), PartitionWatch(engine_of(store))
+        topic = store.topic("t", partitions=2)
+        watch = PartitionWatch(engine_of(store))
         assert watch.poll() == [("t", 0, 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0, 0)]
         topic.append(bytes(1000), partition=0)
         size = watch.poll()[0].size_bytes or 0
@@ -93,7 +102,8 @@ def test_watch_counts_incrementally_and_drops_removed_records(path: Path) -> Non
         topic.append_many([b"x"] * 9, partition=0)
         first = watch.poll()[0]
         assert first.size_bytes is not None
-        assert (first.start_offset, first.end_offset) == (0, 10)
+        assert first.start_offset == 0
+        assert first.end_offset == 10
         assert first.appended_bytes == first.size_bytes > size
         topic.delete_records({0: 1})
         assert watch.poll()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 9, 10)
@@ -109,7 +119,8 @@ def test_watch_counts_incrementally_and_drops_removed_records(path: Path) -> Non
 
 def test_watch_recounts_a_compacted_partition(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        topic, watch = store.topic("t", cleanup_policy="compact"), PartitionWatch(engine_of(store))
+        topic = store.topic("t", cleanup_policy="compact")
+        watch = PartitionWatch(engine_of(store))
         for _ in range(9):
             topic.append(bytes(1000), key=b"k")
         before = watch.poll()[0]
@@ -118,8 +129,10 @@ def test_watch_recounts_a_compacted_partition(path: Path) -> None:
         assert after == PartitionWatch(engine_of(store)).poll()[0]._replace(appended_bytes=before.appended_bytes)
         assert after.size_bytes is not None
         assert before.size_bytes is not None
-        assert (after.end_offset, after.size_bytes < before.size_bytes / 2) == (9, True)
-        assert (before.records, after.records) == (9, 1)
+        assert after.end_offset == 9
+        assert after.size_bytes < before.size_bytes / 2
+        assert before.records == 9
+        assert after.records == 1
         assert store.check().ok
 
 
@@ -153,7 +166,8 @@ def test_a_damaged_batch_makes_the_record_count_unknown(path: Path, monkeypatch:
                     lambda at, size, wrong=wrong: read(at, size) if next(wrong, None) is None else bytes(size),
                 )
                 (partition_stats,) = PartitionWatch(engine).poll()
-            assert (partition_stats.end_offset, partition_stats.records) == (2, records)
+            assert partition_stats.end_offset == 2
+            assert partition_stats.records == records
 
 
 def test_stats_show_a_running_cleaning(path: Path) -> None:

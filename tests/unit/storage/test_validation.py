@@ -163,7 +163,9 @@ def test_empty_partitions_take_no_memory(tmp_path: Path) -> None:
 
 
 def test_computed_log_ids_match_a_list() -> None:
-    log_ids, expected = log_ids_of([[20, 2], [100, 1100], [50, 1]]), [20, 21, *range(100, 1200), 50]
+    log_ids = log_ids_of([[20, 2], [100, 1100], [50, 1]])
+    expected = [20, 21, *range(100, 1200), 50]
     assert list(log_ids) == log_ids[:] == expected
-    assert (log_ids[-1], log_ids[1:4]) == (50, expected[1:4])
+    assert log_ids[-1] == 50
+    assert log_ids[1:4] == expected[1:4]
     assert list(map(log_ids.index, expected)) == list(range(len(log_ids)))

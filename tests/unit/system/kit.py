@@ -34,7 +34,8 @@ def modes(directory: Path) -> set[tuple[str, int]]:
 def use_everything(path: Path) -> Iterator[None]:
     """Make a store create each kind of file, and yield while they exist."""
     with kafkalite.connect(path) as store:
-        topic, engine = store.topic("t"), engine_of(store)
+        topic = store.topic("t")
+        engine = engine_of(store)
         checkpoint.take(engine.index, engine.current_location(), lambda _: None)
         topic.append_many([bytes(400_000)] * 3)
         for name in ("backup.klite", "backup"):

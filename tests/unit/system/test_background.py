@@ -86,7 +86,8 @@ def test_a_child_starts_without_the_tasks_of_its_parent(monkeypatch: pytest.Monk
 
 def test_a_signal_handler_starts_no_thread_while_one_is_starting(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine each handler waited for a thread of its own, and was interrupted by the next handler."""
-    tasks, done = BackgroundThread(), threading.Event()
+    tasks = BackgroundThread()
+    done = threading.Event()
     made: list[threading.Thread] = []
 
     class Slow(threading.Thread):
@@ -116,7 +117,8 @@ def test_ctrl_c_while_the_thread_starts_is_raised_as_such(monkeypatch: pytest.Mo
         monkeypatch.setattr(started._cond, "_acquire_restore", interrupt)  # type: ignore[attr-defined]
         started.wait(0)
 
-    tasks, done = BackgroundThread(), threading.Event()
+    tasks = BackgroundThread()
+    done = threading.Event()
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", start)
         with pytest.raises(KeyboardInterrupt):
@@ -126,7 +128,9 @@ def test_ctrl_c_while_the_thread_starts_is_raised_as_such(monkeypatch: pytest.Mo
 
 
 def test_ctrl_c_while_waiting_for_tasks_is_raised_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
-    tasks, proceed, interrupted = BackgroundThread(), threading.Event(), threading.Event()
+    tasks = BackgroundThread()
+    proceed = threading.Event()
+    interrupted = threading.Event()
     tasks.after(0, partial(proceed.wait, PATIENCE))
     monkeypatch.setattr(interrupted._cond, "_acquire_restore", interrupt)  # type: ignore[attr-defined]
     with monkeypatch.context() as patch:

@@ -91,7 +91,8 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
 
     monkeypatch.setattr(mmap, "mmap", Strict)
     monkeypatch.setattr(disk, "MAP_ALIGNMENT", page)
-    path, values = tmp_path / "store.klite", [bytes([number]) * 50_000 for number in range(1, 20)]
+    path = tmp_path / "store.klite"
+    values = [bytes([number]) * 50_000 for number in range(1, 20)]
     with kafkalite.connect(path) as store:
         for value in values:
             store.topic("t").append(value)

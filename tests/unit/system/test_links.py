@@ -70,8 +70,11 @@ def damage_and_repair(path: Path) -> None:
 @pytest.mark.matrix
 @pytest.mark.slow
 def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) -> None:
-    outside, template, home = outside_directory(tmp_path), tmp_path / "template", tmp_path / "home"
-    before, path = contents(outside), home / store_name
+    outside = outside_directory(tmp_path)
+    template = tmp_path / "template"
+    home = tmp_path / "home"
+    before = contents(outside)
+    path = home / store_name
     with kafkalite.connect(template / store_name, durability="none") as store:
         store.topic("t").append(b"x")
     shutil.copytree(template, home)
@@ -90,17 +93,20 @@ def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) ->
 
 
 def test_a_link_in_place_of_the_run_directory_is_removed(tmp_path: Path) -> None:
-    outside, place = outside_directory(tmp_path), resolve(tmp_path / "s.klite")
+    outside = outside_directory(tmp_path)
+    place = resolve(tmp_path / "s.klite")
     before = contents(outside)
     place.run.symlink_to(outside)
     with kafkalite.connect(place.path):
         (place.run / "x").symlink_to(outside)
-    assert (contents(outside), os.path.lexists(place.run)) == (before, False)
+    assert contents(outside) == before
+    assert os.path.lexists(place.run) is False
 
 
 @pytest.mark.needs("modes")
 def test_a_run_directory_that_becomes_a_link_is_not_followed(tmp_path: Path) -> None:
-    outside, place = outside_directory(tmp_path), resolve(tmp_path / "s.klite")
+    outside = outside_directory(tmp_path)
+    place = resolve(tmp_path / "s.klite")
     before = contents(outside)
     with kafkalite.connect(place.path):
         place.run.rename(tmp_path / "moved")

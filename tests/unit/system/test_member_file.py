@@ -24,7 +24,8 @@ from tests.unit.system.kit import Process
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[tuple[Process, Process]]:
-    owner, other = Process(tmp_path), Process(tmp_path)
+    owner = Process(tmp_path)
+    other = Process(tmp_path)
     yield owner, other
     owner.die()
     other.die()
@@ -43,7 +44,8 @@ def test_member_is_alive_while_it_holds_its_lock(processes: tuple[Process, Proce
 
 def test_absent_or_removed_member_is_not_dead_and_sends_no_heartbeat(processes: tuple[Process, Process]) -> None:
     owner, other = processes
-    file, beside = owner.files.create(new_name(), 1000), owner.files.create(new_name(), 1000)
+    file = owner.files.create(new_name(), 1000)
+    beside = owner.files.create(new_name(), 1000)
     seen = other.files.find(file.name)
     assert seen is not None
     seen.words[HEARTBEAT] = 0
@@ -58,7 +60,8 @@ def test_absent_or_removed_member_is_not_dead_and_sends_no_heartbeat(processes: 
 
 def test_ended_member_leaves_no_file_or_lock(processes: tuple[Process, Process]) -> None:
     owner, other = processes
-    file, beside = owner.files.create(new_name(), 1000), owner.files.create(new_name(), 1000)
+    file = owner.files.create(new_name(), 1000)
+    beside = owner.files.create(new_name(), 1000)
     owner.files.end(file)
     owner.files.end(file)
     assert other.files.names() == {beside.name}
@@ -93,7 +96,8 @@ def test_positions_are_seen_by_others(processes: tuple[Process, Process]) -> Non
     file.words[file.in_flight_index] = 7
     file.end()
     file.move(17, 6)
-    assert (seen.words[IN_FLIGHT], seen.confirmed()) == (0, {17: 6, 18: 7})
+    assert seen.words[IN_FLIGHT] == 0
+    assert seen.confirmed() == {17: 6, 18: 7}
     file.keep({17: 3, 20: 1})  # 18 is another's, and keeps its cell
     file.advance({17: 9, 20: 0})
     assert seen.confirmed() == {17: 9, 18: 7, 20: 1}
@@ -114,7 +118,8 @@ def test_file_grows_during_delivery_and_while_others_read_it(processes: tuple[Pr
     file = owner.files.create(new_name(), 1000)
     file.keep({1: 10})
     file.begin(1, 10)
-    before, seen = file.words, other.files.find(file.name)
+    before = file.words
+    seen = other.files.find(file.name)
     many = {log_id: log_id + 9 for log_id in range(1, 5000)}
     file.keep(many)
     before[file.in_flight_index] = 12  # a run that began earlier
@@ -134,7 +139,8 @@ def test_missing_file_of_a_static_member_is_recreated(processes: tuple[Process, 
     file.words[DEADLINE] = 5
     again = other.files.find_or_create(f"c-{name}", 7)
     assert again is not None
-    assert (again.words[DEADLINE], again.words[PASSIVE]) == (5, 0)
+    assert again.words[DEADLINE] == 5
+    assert again.words[PASSIVE] == 0
     assert 2**31 < again.words[TIMEOUT] < 2**62
     assert other.files.dead() == set()
 
@@ -146,7 +152,8 @@ def test_kafka_client_member_id_maps_to_a_file_name(processes: tuple[Process, Pr
     owner, other = processes
     name = file_name(member_id)
     assert not name.strip("0123456789abcdef")
-    assert (len(name), file_name(f"{member_id}.") == name) == (15, False)
+    assert len(name) == 15
+    assert (file_name(f"{member_id}.") == name) is False
     assert other.files.find(member_id) is None
     owner.files.create(name, 7)
     assert other.files.is_alive(member_id)

@@ -61,7 +61,8 @@ def test_an_unfinished_backup_is_as_private_as_its_store(tmp_path: Path) -> None
 
 
 def test_links_are_not_followed(tmp_path: Path) -> None:
-    path, secret = tmp_path / "s", tmp_path / "secret"
+    path = tmp_path / "s"
+    secret = tmp_path / "secret"
     kafkalite.connect(path).close()
     secret.touch(0o600)
     (path / "index-checkpoint").symlink_to(secret)

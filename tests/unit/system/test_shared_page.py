@@ -85,7 +85,8 @@ def test_index_never_lowers_the_flushed_position_of_the_page(pages: tuple[Shared
     page, other = pages
     page.set_flush_due(1)
     page.restore_flushed(Flushed(100, 3, 50))
-    assert (other.flushed(), other.flush_state()) == ((100, 3, 50), (100, 1))
+    assert other.flushed() == (100, 3, 50)
+    assert other.flush_state() == (100, 1)
     page.set_flushed(200, 10)
     page.restore_flushed(Flushed(100, 3, 50))
     assert other.flushed() == (200, 4, 60)
@@ -119,7 +120,8 @@ def test_disarm_finds_a_sleeper_once_and_only_for_its_log(pages: tuple[SharedPag
     assert not page.disarm(17)
     assert page.disarm(16)
     assert [log_id for log_id in range(256) if page.disarm(log_id)] == [0, 255]
-    assert (page.holder(len(locks.NAMES) - 1), page.flush_state()) == (None, (5, 0))
+    assert page.holder(len(locks.NAMES) - 1) is None
+    assert page.flush_state() == (5, 0)
 
 
 @pytest.mark.parametrize("log_id", [0, 15, 255, 256, 2**32 - 1])
@@ -145,11 +147,13 @@ def test_without_a_directory_there_is_private_memory() -> None:
 def test_group_epochs_are_shared_and_isolated(pages: tuple[SharedPage, SharedPage]) -> None:
     page, other = pages
     assert len(page.epochs) == GROUPS
-    page.epochs[0], page.epochs[GROUPS - 1] = 1, 2**64 - 1
+    page.epochs[0] = 1
+    page.epochs[GROUPS - 1] = 2**64 - 1
     assert [at for at in range(GROUPS) if other.epochs[at]] == [0, GROUPS - 1]
     with pytest.raises(ValueError, match="format"):
         page.epochs[5] = 2**64
-    assert (other.flush_state(), other.holder(locks.WRITE)) == ((0, 0), None)
+    assert other.flush_state() == (0, 0)
+    assert other.holder(locks.WRITE) is None
     assert not any(other.disarm(log_id) for log_id in range(256))
     page.close()
     with pytest.raises(ValueError, match="released"):

@@ -41,7 +41,9 @@ def test_bash_completes_with_the_script(run: Run, tmp_path: Path, orders: Path) 
         ["bash"], input=script, capture_output=True, text=True, timeout=60, check=False,
         env={"PYTHONPATH": str(HOME), "PATH": f"{program.parent}:{os.environ['PATH']}"},
     )  # fmt: skip
-    assert (done.returncode, done.stdout, done.stderr) == (0, "orders\n", "")
+    assert done.returncode == 0
+    assert done.stdout == "orders\n"
+    assert done.stderr == ""
 
 
 def completed(words: str, **environment: str) -> list[str]:

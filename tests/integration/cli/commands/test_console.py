@@ -22,7 +22,8 @@ def test_it_prints_the_address_of_the_page_until_ctrl_c(orders: Path) -> None:
         with urllib.request.urlopen(address) as answer:
             assert b"kafkalite" in answer.read()
         child.send_signal(signal.SIGINT)
-        assert (child.wait(30), child.stderr.read().splitlines()[-1]) == (0, "stopped")
+        assert child.wait(30) == 0
+        assert child.stderr.read().splitlines()[-1] == "stopped"
 
 
 def test_without_its_extra_it_says_how_to_install_it(orders: Path, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,4 +28,5 @@ def test_a_killed_member_is_removed_and_its_offsets_stay(run: Run, orders: Path,
         store.close()
     assert run("group", "seek", "-s", orders, "billing", "-t", "orders", "-p", "1", "-o", "2").exit_code == 0
     described = json.loads(run("group", "list", orders, "--json").stdout)
-    assert (described["state"], described["members"]) == ("Empty", 0)
+    assert described["state"] == "Empty"
+    assert described["members"] == 0

@@ -98,8 +98,10 @@ def test_a_hung_consumer_is_revealed(run: Run, location: str, kind: str) -> None
     is_remote = location.startswith("kafka://")
     host, pid = ("/127.0.0.1", None) if is_remote else (socket.gethostname(), consumer.pid)
     (member,) = described["members"]
-    assert (member["host"], member["pid"]) == (host, pid)
-    assert (shown_member["host"], shown_member["pid"]) == (host, pid)
+    assert member["host"] == host
+    assert member["pid"] == pid
+    assert shown_member["host"] == host
+    assert shown_member["pid"] == pid
     assert ("at 127.0.0.1" if is_remote else f"process {pid} on {host}") in text
     assert described["stalled"]
     assert described["partitions"][0]["age_seconds"] >= 1

@@ -26,7 +26,8 @@ def test_what_follows_the_tail_of_a_killed_store_is_no_damage(run: Run, path: Pa
         stream.seek(start + segment.byte_of(whole[-1]) + 300)
         stream.write(b"klfr a write that was not finished")
     result = run("log", "verify", path)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert positions(path) == whole
 
 

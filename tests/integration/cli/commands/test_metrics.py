@@ -16,5 +16,6 @@ def test_it_serves_until_ctrl_c(orders: Path) -> None:
         with urllib.request.urlopen(address, timeout=30) as answer:
             said = answer.read().decode()
         process.send_signal(signal.SIGINT)
-        assert (process.wait(30), process.stderr.read()) == (130, "")
+        assert process.wait(30) == 130
+        assert process.stderr.read() == ""
     assert 'kafka_topic_partition_current_offset{partition="0",topic="orders"} 3.0\n' in said

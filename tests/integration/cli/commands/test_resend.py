@@ -17,7 +17,8 @@ SMALL_TRANSACTIONS = (
 
 
 def test_each_letter_is_resent_once_whatever_is_killed(path: Path, seed: int) -> None:
-    chance, values = random.Random(seed), [b"%d" % number for number in range(3000)]
+    chance = random.Random(seed)
+    values = [b"%d" % number for number in range(3000)]
 
     def started(*options: str) -> "subprocess.Popen[bytes]":
         command = [sys.executable, "-c", SMALL_TRANSACTIONS, "resend", str(path), "failed", *options]
@@ -27,7 +28,8 @@ def test_each_letter_is_resent_once_whatever_is_killed(path: Path, seed: int) ->
         orders = store.topic("orders")
         with store.producer() as producer:
             for value in values:
-                key, headers = chance.choice([b"a", b"b", b"c", b"d"]), [(f"{HEADER_PREFIX}topic", b"orders")]
+                key = chance.choice([b"a", b"b", b"c", b"d"])
+                headers = [(f"{HEADER_PREFIX}topic", b"orders")]
                 producer.send(store.topic("failed", partitions=2), value, key=key, headers=headers)
         for key in "aba":
             goal = orders.end_offsets()[0] + chance.randrange(1, 200)
@@ -35,7 +37,8 @@ def test_each_letter_is_resent_once_whatever_is_killed(path: Path, seed: int) ->
                 until(lambda: orders.end_offsets()[0] >= goal or process.poll() is not None)  # noqa: B023
                 process.kill()
         with started("--key", "b") as first, started("--key", "c") as other:
-            assert (first.wait(), other.wait()) == (0, 0)
+            assert first.wait() == 0
+            assert other.wait() == 0
         assert b"d" not in {record.key for record in orders.read()}
         assert {b"b", b"c"}.isdisjoint(letter.record.key for letter in kafkalite.dead_letters(store, "failed"))
         assert started().wait() == 0

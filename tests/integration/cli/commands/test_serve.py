@@ -71,7 +71,9 @@ def test_a_store_in_memory_prints_its_addresses_and_leaves_nothing(tmp_path: Pat
         finally:
             process.send_signal(signal.Signals[ending])
         assert process.communicate(timeout=60)[0] == ""
-    assert (process.returncode, Path(ready["path"]).exists(), list(tmp_path.iterdir())) == (0, False, [])
+    assert process.returncode == 0
+    assert Path(ready["path"]).exists() is False
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_its_log_says_why_a_client_was_refused(path: Path) -> None:
@@ -104,7 +106,9 @@ def test_a_port_in_use_is_an_error_that_says_what_to_do(path: Path) -> None:
 
 
 def test_the_http_port_uses_the_certificate_of_the_server(path: Path) -> None:
-    authority, pem, context = trustme.CA(), path.with_name("server.pem"), ssl.create_default_context()
+    authority = trustme.CA()
+    pem = path.with_name("server.pem")
+    context = ssl.create_default_context()
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     authority.configure_trust(context)
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0", "--http-port", "0"]

@@ -54,7 +54,8 @@ def worker_of(process: "subprocess.Popen[str]") -> int:
 def test_burst_handles_existing_records_and_exits(directory: Path, orders: Path) -> None:
     with started(directory, orders, "handlers:handle", "--burst", "-p", "2", "--value", "str") as process:
         output, log = process.communicate(timeout=PATIENCE_S)
-    assert (process.returncode, output) == (0, "")
+    assert process.returncode == 0
+    assert output == ""
     assert sorted(re.findall(r"\[root\] \[INFO\] handling (\w)", log)) == ["a", "b", "c", "d", "e"]
     assert re.search(r"5 records handled in \d+", log.splitlines()[-1])
     assert "\x1b" not in log
@@ -65,9 +66,11 @@ def test_records_have_the_types_of_a_module(run: Run, directory: Path, path: Pat
         store.topic("orders", value=kafkalite.JSON).append({"item": "tea"}, key=b"alice")
     with started(directory, path, "handlers:bill", "--value", "handlers:Order", "--key", "str", "--burst") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
-    assert (process.returncode, "bill alice for tea" in log) == (0, True)
+    assert process.returncode == 0
+    assert "bill alice for tea" in log
     refused = run("work", path, "handlers:bill", "-g", "g", "-t", "orders", "--path", directory, "--value", "order")
-    assert (refused.exit_code, "'order' is not a type" in refused.stderr) == (2, True)
+    assert refused.exit_code == 2
+    assert "'order' is not a type" in refused.stderr
 
 
 def test_keys_and_values_can_be_integers_and_uuids(directory: Path, path: Path) -> None:
@@ -76,14 +79,16 @@ def test_keys_and_values_can_be_integers_and_uuids(directory: Path, path: Path) 
         store.topic("orders", key=UUID, value=int).append(42, key=UUID(int=7))
     with started(directory, path, "typed:show", "--key", "uuid", "--value", "int", "--burst") as process:
         output, _ = process.communicate(timeout=PATIENCE_S)
-    assert (process.returncode, output) == (0, "UUID('00000000-0000-0000-0000-000000000007') 42\n")
+    assert process.returncode == 0
+    assert output == "UUID('00000000-0000-0000-0000-000000000007') 42\n"
 
 
 def test_share_group_gives_up_failed_records_and_continues(directory: Path, orders: Path) -> None:
     options = ("--share", "--retries", "0", "--burst", "--on-error", "skip")
     with started(directory, orders, "handlers:Desk.fail", *options) as process:
         _, log = process.communicate(timeout=PATIENCE_S)
-    assert (process.returncode, log.count("archived, there is no dead letter topic")) == (0, 5)
+    assert process.returncode == 0
+    assert log.count("archived, there is no dead letter topic") == 5
 
 
 def test_share_group_keeps_failed_records_by_default(directory: Path, orders: Path) -> None:
@@ -189,7 +194,8 @@ def test_workers_read_a_union_with_a_pydantic_model(directory: Path, path: Path)
         store.topic("orders", value=dict).append_many({"type": name, "item": "tea"} for name in ("Gift", "Order"))
     with started(directory, path, "handlers:handle", "--value", "events:Event", "--burst") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
-    assert (process.returncode, re.findall(r"handling (.*)", log)) == (0, ["item='tea'", "Order(item='tea')"])
+    assert process.returncode == 0
+    assert re.findall(r"handling (.*)", log) == ["item='tea'", "Order(item='tea')"]
 
 
 @pytest.mark.parametrize("kind", [(), ("--share",)], ids=["consumer", "share"])
@@ -208,7 +214,9 @@ def test_waits_for_its_topic(directory: Path, path: Path, kind: tuple[str, ...],
                 log += process.stderr.readline() or pytest.fail(log)
         process.terminate()
         log += process.stderr.read()
-    assert (process.returncode, "does not exist" in log, "closed" in log) == (0, False, is_created)
+    assert process.returncode == 0
+    assert ("does not exist" in log) is False
+    assert ("closed" in log) == is_created
 
 
 NOISY = """

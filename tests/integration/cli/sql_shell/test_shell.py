@@ -93,7 +93,8 @@ def test_completion_cancellation_and_history(shop: Path) -> None:
 def test_a_single_query_fits_a_narrow_terminal(shop: Path) -> None:
     status, shown = in_terminal("sql", shop, f"SELECT {2**100} AS large, chr(27) || 'c', * FROM orders", columns=34)
     lines = ESCAPES.sub("", shown.decode()).splitlines()
-    assert (status, max(map(len, lines))) == (0, 34)
+    assert status == 0
+    assert max(map(len, lines)) == 34
     assert f"  {2**100}" in lines
     assert b"\x1bc" not in shown
 
@@ -117,7 +118,8 @@ def test_an_interrupted_export_leaves_no_file(shop: Path, tmp_path: Path, number
     with started("sql", shop, "FROM range(1000000000000)", "--output", directory / "numbers.csv") as process:
         until(lambda: any(file.stat().st_size for file in directory.iterdir()))
         process.send_signal(number)
-        assert (process.wait(60), list(directory.iterdir())) == (status, [])
+        assert process.wait(60) == status
+        assert list(directory.iterdir()) == []
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,13 @@ from examples.flights.flights import Flights
 
 
 def test_a_history_has_the_single_and_the_imported_events(store: kafkalite.Store, january: Flights) -> None:
-    rows, events, advanced = january.rows[:3000], events_topic(store), []
+    rows = january.rows[:3000]
+    events = events_topic(store)
+    advanced = []
     recorded = record(events, rows, advanced.append)
-    assert (recorded.count, recorded.singly, sum(advanced)) == (3000, 300, 3000)
+    assert recorded.count == 3000
+    assert recorded.singly == 300
+    assert sum(advanced) == 3000
     aircraft_history = history(events, "N730MQ")
     offsets = [number for number, row in enumerate(rows) if b",N730MQ," in row.line]
     assert offsets[0] < 300 < offsets[-1]

@@ -48,7 +48,8 @@ def demo(temporary: Path, *arguments: object, **variables: str) -> subprocess.Co
 
 def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
     done = demo(temporary, *SMALL)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0
+    assert done.stderr == ""
     for expected in (
         "1. A topic, a producer and a consumer group",
         "Lost: 0.",
@@ -106,7 +107,8 @@ def test_existing_store_is_refused_and_untouched(temporary: Path, tmp_path: Path
     path = tmp_path / "mine.klite"
     path.write_bytes(b"precious")
     done = demo(temporary, *SMALL, "--store", path)
-    assert (done.returncode, done.stdout) == (1, "")
+    assert done.returncode == 1
+    assert done.stdout == ""
     assert done.stderr == (f"flights: {path} exists, and the demo needs a new store; pass a different path\n")
     assert path.read_bytes() == b"precious"
     assert list(temporary.iterdir()) == []
@@ -131,7 +133,8 @@ def test_missing_data_is_a_usage_error_and_invalid_data_a_one_line_error(tempora
     strange = tmp_path / "strange.csv"
     strange.write_text("a,b\n1,2\n")
     done = demo(temporary, "--data", strange)
-    assert (done.returncode, done.stdout) == (1, "")
+    assert done.returncode == 1
+    assert done.stdout == ""
     assert done.stderr.startswith(f"flights: {strange} is not a file of flights")
     assert done.stderr.count("\n") == 1
 
@@ -160,7 +163,8 @@ def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary:
     assert any(after in line for line in process.stdout)
     process.send_signal(signal.SIGINT)
     _, stderr = process.communicate(timeout=60)
-    assert (process.returncode, stderr) == (130, "")
+    assert process.returncode == 130
+    assert stderr == ""
     assert list(temporary.iterdir()) == []
     deadline = time.monotonic() + 30  # one interrupted while it was being started ends by itself
     while processes_naming(temporary):

@@ -27,5 +27,6 @@ def test_january_agrees_with_a_csv_reader(store: kafkalite.Store, january: Fligh
     for carrier, tally in summary.by_carrier.items():
         fields = [row["dep_delay"] for row in parsed if row["carrier"] == carrier]
         delays = [int(field) for field in fields if field != "NA"]
-        assert (tally.departures, tally.canceled) == (len(delays), fields.count("NA"))
+        assert tally.departures == len(delays)
+        assert tally.canceled == fields.count("NA")
         assert tally.mean_delay == pytest.approx(mean(delays))

@@ -39,7 +39,8 @@ def abandon(things: list[Any]) -> None:
 
 def append_while_collecting(topic: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch, warning: str) -> None:
     """Append, and collect garbage inside the commit: no finalizer touches the disk there, or delays anybody."""
-    thread, steps = threading.get_ident(), []
+    thread = threading.get_ident()
+    steps = []
 
     def collect(step: str) -> None:
         if threading.get_ident() == thread:

@@ -23,7 +23,9 @@ def test_member_reads_partitions_added_by_another_process(store: Store) -> None:
         assert received.get(timeout=PATIENCE_S).partition == 0
         other_process.grow(store, "t", 4, "theirs")
         record = received.get(timeout=PATIENCE_S)
-        assert (record.partition, record.offset, record.value) == (3, 0, b"theirs")
+        assert record.partition == 3
+        assert record.offset == 0
+        assert record.value == b"theirs"
 
 
 def test_transaction_sees_partitions_added_by_another_process(store: Store) -> None:
@@ -60,7 +62,8 @@ def test_waiting_share_group_reads_new_partitions(store: Store, monkeypatch: pyt
 
 
 def test_dead_letters_go_to_a_topic_that_grew(store: Store) -> None:
-    topic, letters = filled(store, 1), store.topic("letters")
+    topic = filled(store, 1)
+    letters = store.topic("letters")
     with store.share_group("g", topic, max_delivery_count=1, dead_letter=letters) as group:
         other_process.grow(store, "letters", 3)
         for record in group.records(until="end"):

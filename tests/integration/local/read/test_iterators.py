@@ -68,7 +68,8 @@ with kafkalite.connect(sys.argv[1]) as store:
         if record.value == b"last":
             break
 """
-    questions, answers = store.topic("questions"), store.topic("answers")
+    questions = store.topic("questions")
+    answers = store.topic("answers")
     with procs.python(code, store.path if store.path.suffix else f"{store.path}/") as child:
         child.wait_for("ready")
         replies = answers.read(until=None)

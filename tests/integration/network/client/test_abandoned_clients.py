@@ -78,7 +78,8 @@ def test_a_failed_connect_stops_trying_and_the_process_exits(silent: str) -> Non
             cases = (server.bootstrap, "60000", "AuthenticationError"), (silent, "3500", "KafkaTimeoutError")
             for address, milliseconds, error in cases:
                 with procs.python(STATE + REFUSED, f"kafka://{address}", milliseconds) as child:
-                    assert (child.wait(), child.lines) == (1, [f"{error} destroyed"]), child.complaints
+                    assert child.wait() == 1, child.complaints
+                    assert child.lines == [f"{error} destroyed"], child.complaints
 
 
 EXITING = """

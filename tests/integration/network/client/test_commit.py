@@ -22,7 +22,8 @@ EVENTS = 20
 def test_threads_and_a_forked_child_share_a_writer(open_store: OpenStore) -> None:
     store = open_store(":memory:")
     with kafkalite.serve(store, port=0) as server, connected(server.bootstrap) as connection:
-        topic, writer = extensions.call(connection, Topics.create, "t", 1, {"key_index": True}), writer_of(connection)
+        topic = extensions.call(connection, Topics.create, "t", 1, {"key_index": True})
+        writer = writer_of(connection)
         writer.commit_transaction(conditional(topic, b"0", -1), TIMEOUT)
 
         def count(_: int) -> None:
@@ -31,7 +32,8 @@ def test_threads_and_a_forked_child_share_a_writer(open_store: OpenStore) -> Non
             while left:
                 try:
                     writer.commit_transaction(conditional(topic, b"%d" % (last + 1), last), TIMEOUT)
-                    left, last = left - 1, last + 1
+                    left = left - 1
+                    last = last + 1
                 except kafkalite.OffsetConflictError as conflict:
                     last = conflict.actual
 
@@ -46,7 +48,8 @@ def test_the_offsets_of_a_kafka_client_are_fenced(open_store: OpenStore) -> None
     store = open_store(":memory:")
     store.topic("t").append(b"input")
     with kafkalite.serve(store, port=0) as server, connected(server.bootstrap) as connection:
-        topic, writer = extensions.call(connection, Topics.get, "t"), writer_of(connection)
+        topic = extensions.call(connection, Topics.get, "t")
+        writer = writer_of(connection)
         settings = {"group.id": "g", "group.protocol": "consumer", "auto.offset.reset": "earliest"}
         consumer = confluent_kafka.Consumer(
             {**settings, "bootstrap.servers": server.bootstrap, "enable.auto.commit": False}
@@ -64,4 +67,5 @@ def test_the_offsets_of_a_kafka_client_are_fenced(open_store: OpenStore) -> None
             commit(b"output", 1)
         with pytest.raises(FencedMemberError):
             commit(b"zombie", 2)
-    assert (values(store), store.admin.groups("g")[0].partitions[0].committed) == ([b"input", b"output"], 1)
+    assert values(store) == [b"input", b"output"]
+    assert store.admin.groups("g")[0].partitions[0].committed == 1

@@ -97,7 +97,8 @@ def test_a_transaction_times_out_while_its_group_has_no_coordinator(
     served: kafkalite.Store, plain_server: kafkalite.Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """librdkafka ignores the timeout (its issue 5456). The producer continues, and its process can exit."""
-    real_found, unavailable = find_coordinator._found, {"g"}
+    real_found = find_coordinator._found
+    unavailable = {"g"}
 
     def refuse(key_type: int, key: str, brokers: Any, call: Any) -> Coordinator:
         if key in unavailable:

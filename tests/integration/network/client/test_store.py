@@ -66,7 +66,8 @@ def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.S
 def test_a_forked_child_reconnects(server: kafkalite.Server, cluster: kafkalite.Store) -> None:
     program = [sys.executable, "-c", FORKING, f"kafka://{server.bootstrap}"]
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
-    assert (done.stdout, done.returncode) == ("0\n", 0), done.stderr
+    assert done.stdout == "0\n", done.stderr
+    assert done.returncode == 0, done.stderr
     assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "producer", "child"]
 
 

@@ -15,7 +15,8 @@ from tests.kit.ports import reserve_port
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[str]:
     port = reserve_port(2)
-    client, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port + 1}"
+    client = f"http://127.0.0.1:{port}"
+    peer = f"http://127.0.0.1:{port + 1}"
     command = [
         "etcd", "--name", "only", "--data-dir", str(tmp_path / "etcd"), "--log-level", "error", "--listen-client-urls",
         client, "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,

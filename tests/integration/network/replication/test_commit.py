@@ -35,12 +35,17 @@ def test_a_new_leader_returns_the_first_outcome(hosts: Hosts, monkeypatch: pytes
     with connected(f"127.0.0.1:{hosts.ports['b']}") as connection:
         topic = extensions.call(connection, Topics.create, "t", 1, {"key_index": True})
         commits = [conditional(topic, b"%d" % number, number - 1) for number in range(8)]
-        writer, ids = writer_of(connection), [b"\x10" * 16, b"\x11" * 16]
-        scheduling, early, late = Commit([append(topic, b"a", b"b")._replace(schedule_ids=ids)]), Commit(), Commit()
+        writer = writer_of(connection)
+        ids = [b"\x10" * 16, b"\x11" * 16]
+        scheduling = Commit([append(topic, b"a", b"b")._replace(schedule_ids=ids)])
+        early = Commit()
+        late = Commit()
         early.cancellations, late.cancellations = ([Cancellation(topic, schedule_id)] for schedule_id in ids)
         writer.commit_all([*commits[:7], scheduling, early], TIMEOUT)
         writer.commit_all([*commits[7:], late], TIMEOUT)
-        assert (early.error, late.error, extensions.call(connection, Topics.scheduled_count, topic)) == (None, None, 0)
+        assert early.error is None
+        assert late.error is None
+        assert extensions.call(connection, Topics.scheduled_count, topic) == 0
     assert [(commit.error, list(commit.offsets)) for commit in commits] == [(None, [number]) for number in range(8)]
     for name in {*"abc"} - {stopped[0]}:
         until(lambda name=name: hosts.values(name) == [b"%d" % number for number in range(8)])  # type: ignore[misc]

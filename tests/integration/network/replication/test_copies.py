@@ -61,7 +61,8 @@ def test_a_damaged_replica_is_replaced(
 ) -> None:
     """Its index is intact, so nothing but the scrubber reads the damaged frame."""
     monkeypatch.setattr(node_module, "LEADER_TIMEOUT", 3.0)
-    expected, copy = healthy.values(name), healthy.node(name).copy
+    expected = healthy.values(name)
+    copy = healthy.node(name).copy
     healthy.stop("" if is_running else name)
     flip(tmp_path / name, mark)
     healthy.start("" if is_running else name)
@@ -71,7 +72,9 @@ def test_a_damaged_replica_is_replaced(
 
 @pytest.mark.parametrize("damage", ["last segment", "superblock", "old segment and index"])
 def test_a_replica_that_cannot_be_opened_is_replaced(healthy: Hosts, tmp_path: Path, damage: str) -> None:
-    expected, copy, path = healthy.values("c"), healthy.node("c").copy, tmp_path / "c"
+    expected = healthy.values("c")
+    copy = healthy.node("c").copy
+    path = tmp_path / "c"
     healthy.stop("c")
     if damage == "last segment":
         in_use = (file for file in path.glob("*.segment") if file.read_bytes().startswith(segment.MAGIC))
@@ -114,7 +117,8 @@ def test_a_cluster_whose_replicas_are_all_damaged_keeps_committing(
 
 def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """While it reads its copy, the segment in which that ends becomes dead."""
-    adopt, copies = opening.adopt, []
+    adopt = opening.adopt
+    copies = []
 
     def adopt_late(*arguments: Any) -> None:
         copies.append(arguments)
@@ -235,12 +239,10 @@ def test_a_host_that_cannot_take_its_copy_does_not_block_the_cleaner(
 def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    adopt, connect, is_reading, may_continue = (
-        opening.adopt,
-        leader._Peer._connect,
-        threading.Event(),
-        threading.Event(),
-    )
+    adopt = opening.adopt
+    connect = leader._Peer._connect
+    is_reading = threading.Event()
+    may_continue = threading.Event()
     pre_votes = threading.Semaphore(0)
 
     def ask(member: Any, timeout: float) -> dict[str, Any]:
@@ -254,7 +256,8 @@ def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
     monkeypatch.setattr(
         opening, "adopt", lambda *arguments: (is_reading.set(), may_continue.wait(120), adopt(*arguments))
     )
-    first, second = healthy.node("a").leader, healthy.node("b")
+    first = healthy.node("a").leader
+    second = healthy.node("b")
     assert first is not None
     healthy.stop("c")
     shutil.rmtree(tmp_path / "c")
@@ -267,7 +270,8 @@ def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
         until(lambda: first._is_silent(second.copy))
         second._leader_watch.dead_epoch = second.epoch
         assert all(pre_votes.acquire(timeout=60) for _ in range(3))
-        assert (first.ended, second.leader) == ("", None)
+        assert first.ended == ""
+        assert second.leader is None
         second._leader_watch.dead_epoch = 0
     finally:
         may_continue.set()
@@ -278,7 +282,9 @@ def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
 def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync(
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool
 ) -> None:
-    free_bytes, copy, expected = disk.free_bytes, healthy.node("c").copy, healthy.values("c")
+    free_bytes = disk.free_bytes
+    copy = healthy.node("c").copy
+    expected = healthy.values("c")
 
     def free(path: Path) -> int:
         return 0 if path.name == "c-received" else free_bytes(path)
@@ -300,7 +306,8 @@ def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync
 
 
 def test_a_store_that_cannot_be_compared_is_not_discarded_after_a_recovery(healthy: Hosts) -> None:
-    host, record = healthy._running["c"][0], healthy.node("c").record
+    host = healthy._running["c"][0]
+    record = healthy.node("c").record
     assert isinstance(record, LeadershipRecord)
     records = record, record._replace(epoch=record.epoch + EPOCHS_AHEAD), record._replace(store="another")
     assert list(map(host._is_superseded, records)) == [True, False, False]
@@ -310,7 +317,8 @@ def test_a_new_connection_of_the_leader_ends_a_copy_that_has_stalled(
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The host has not seen the first connection end, as after a power failure of a router."""
-    send, stalled = copying.send, []
+    send = copying.send
+    stalled = []
 
     def stall_once(engine: Any, connection: Any, *arguments: Any, **named: Any) -> None:
         if stalled:
@@ -345,7 +353,8 @@ def test_a_slow_copy_does_not_fill_the_other_follower(
     monkeypatch.setattr(watchdog, "STALL_SECONDS", 3600.0)
     with kafkalite.connect(tmp_path / "a") as store, contextlib.closing(SegmentLocks(engine.place.file)) as locks:
         locks.retain(0)
-        kept, queue = store.topic("kept"), store.topic("queue")
+        kept = store.topic("kept")
+        queue = store.topic("queue")
         for _ in range(bound // 150_000):
             kept.append(b"in every segment")
             queue.delete_records({0: queue.append(random.randbytes(200_000)).offset})

@@ -112,7 +112,9 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
         until(lambda: all(is_in_sync for _, is_in_sync in quorum(follower)[1]))
         metadata = follower.call(METADATA, MetadataRequest(topics=None))
         (partition,) = metadata.topics[0].partitions
-        assert (partition.leader_id, partition.leader_epoch, list(partition.replica_nodes)) == (1, 1, [1, 2, 3])
+        assert partition.leader_id == 1
+        assert partition.leader_epoch == 1
+        assert list(partition.replica_nodes) == [1, 2, 3]
         assert [(broker.node_id, broker.port) for broker in metadata.brokers] == list(
             enumerate(hosts.ports.values(), 1)
         )
@@ -147,11 +149,13 @@ def test_settings_are_replicated_and_can_require_every_replica(hosts: Hosts) -> 
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
     with hosts.leader("a") as leads, hosts.client("b") as follows:
-        leader, follower = Script(leads), Script(follows)
+        leader = Script(leads)
+        follower = Script(follows)
         until(lambda: not hosts.problems())
         three, four = (leader.topic(("min.insync.replicas", count)) for count in "34")
         until(lambda: leader.produce(three, 0) == 0)
-        assert (leader.produce(four, 0), leader.produce(four, 0, acks=1)) == (19, 0)
+        assert leader.produce(four, 0) == 19
+        assert leader.produce(four, 0, acks=1) == 0
         assert follower.alter(GROUP, "g", ("share.auto.offset.reset", SET, "latest")) == 0
         until(lambda: list(follower.overrides(GROUP, "g")) == ["share.auto.offset.reset"])
         assert follower.overrides(TOPIC, four)["min.insync.replicas"][0] == "4"
@@ -229,7 +233,8 @@ def test_a_follower_takes_over_from_a_leader_that_stops_while_disconnected(
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
     until(lambda: all(len(hosts.node(host_name).record.in_sync) == 3 for host_name in "abc"))
-    first, connect = hosts.node("a").leader, leader._Peer._connect
+    first = hosts.node("a").leader
+    connect = leader._Peer._connect
     assert first is not None
     monkeypatch.setattr(leader._Peer, "_connect", lambda peer: peer._leader is first or connect(peer))
     for peer in first.peers:
@@ -324,9 +329,11 @@ def test_clients_do_not_wait_for_a_host_that_is_gone(hosts: Hosts, name: str) ->
     with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports[name]}") as cluster:
         topic = cluster.topic("t")
         topic.append(b"x")
-        assert (topic.end_offsets(), backlog(cluster.admin.groups("g")[0])) == ({0: 1}, 0)
+        assert topic.end_offsets() == {0: 1}
+        assert backlog(cluster.admin.groups("g")[0]) == 0
         hosts.stop(name)
-        assert (topic.end_offsets(), backlog(cluster.admin.groups("g")[0])) == ({0: 1}, 0)
+        assert topic.end_offsets() == {0: 1}
+        assert backlog(cluster.admin.groups("g")[0]) == 0
     until(lambda: len(hosts.node("b").record.in_sync) == 2)
     with hosts.client("b") as client:
         metadata = client.call(METADATA, MetadataRequest(topics=None))

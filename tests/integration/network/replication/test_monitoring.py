@@ -88,7 +88,8 @@ def test_followers_report_the_tasks_too(hosts: Hosts, start: Callable[[str], int
 @pytest.mark.full
 def test_a_rolling_restart_can_wait_for_readiness_and_liveness_needs_no_etcd(tmp_path: Path) -> None:
     """Real processes with their own etcd, configured by one file and a few variables."""
-    ports, kafka = {name: reserve_host_ports() for name in "abc"}, {name: reserve_host_ports() for name in "abc"}
+    ports = {name: reserve_host_ports() for name in "abc"}
+    kafka = {name: reserve_host_ports() for name in "abc"}
     peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in kafka.items())
     (tmp_path / "k.toml").write_text(f'log-format = "json"\n[cluster.run]\npeers = "{peers}"')
     with contextlib.ExitStack() as stack:

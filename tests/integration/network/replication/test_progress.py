@@ -22,7 +22,8 @@ pytestmark = [needs_etcd, pytest.mark.full]
 def test_a_leader_whose_flushes_hang_is_replaced(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start("abc")
     until(lambda: not hosts.problems())
-    continues, flush = threading.Event(), disk.flush
+    continues = threading.Event()
+    flush = disk.flush
 
     def hang(fd: int) -> None:
         if disk.identity(fd) in map(disk.path_identity, (hosts.directory / "a").glob("*.segment")):
@@ -53,7 +54,8 @@ def mount_disks(directory: Path, sizes: list[str]) -> None:
 def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path, etcd: str) -> None:
     mount_disks(tmp_path, ["8m", "80m", "80m"])
     with replicas(tmp_path, "--etcd", etcd) as hosts, kafkalite.connect(hosts.url) as store:
-        topic, stored = store.topic("t"), []
+        topic = store.topic("t")
+        stored = []
 
         def append() -> bool:
             with contextlib.suppress(kafkalite.StoreFullError):
@@ -73,7 +75,8 @@ def test_if_the_followers_are_full_the_leader_serves_reads_and_deletions(tmp_pat
     mount_disks(tmp_path, [size, "12m", "12m"])
     with replicas(tmp_path, "--etcd", etcd) as hosts, kafkalite.connect(hosts.url) as store:
         hosts.leader()  # a follower that is not in sync yet is not asked for room
-        topic, before = store.topic("t", key_index=True), hosts.status()[0]
+        topic = store.topic("t", key_index=True)
+        before = hosts.status()[0]
         with contextlib.suppress(kafkalite.StoreFullError):
             while True:
                 last = topic.append(os.urandom(200_000), key=b"k").offset
@@ -83,7 +86,8 @@ def test_if_the_followers_are_full_the_leader_serves_reads_and_deletions(tmp_pat
         assert record.offset == last
         topic.delete_records({0: last})
         assert topic.beginning_offsets() == {0: last}
-        assert (hosts.status()[0].role, hosts.status()[0].epoch) == ("leader", before.epoch)
+        assert hosts.status()[0].role == "leader"
+        assert hosts.status()[0].epoch == before.epoch
         assert hosts.leader() == "a"  # all hosts have freed space
 
 

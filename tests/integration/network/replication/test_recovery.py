@@ -24,7 +24,8 @@ def test_recovery_elects_the_host_with_all_acknowledged_records(
 ) -> None:
     hosts.start("abc")
     until(lambda: sorted(map(str, hosts.roles().values())) == ["follower", "follower", "leader"])
-    members, client = parse_peers(hosts.peers), Etcd([hosts.etcd])
+    members = parse_peers(hosts.peers)
+    client = Etcd([hosts.etcd])
     with contextlib.closing(client):
         with hosts.leader("a") as leader:
             create_topic(leader, "t")

@@ -25,7 +25,8 @@ def test_a_running_host_is_replaced(hosts: Hosts, name: str) -> None:
     with kafkalite.connect(f"kafka://127.0.0.1:{hosts.ports['c']}") as store:
         store.topic("t").append(b"before")
         until(lambda: not hosts.problems())
-        stale, port = hosts.peers, reserve_host_ports()
+        stale = hosts.peers
+        port = reserve_host_ports()
         hosts.peers = current = stale.replace(f":{hosts.ports[name]}", f":{port}")
         with contextlib.closing(Etcd([hosts.etcd])) as etcd:
             for _ in range(2):

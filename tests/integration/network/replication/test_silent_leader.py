@@ -30,7 +30,8 @@ def iterates(protocol: Any, store: kafkalite.Store) -> Steps:
         yield next(records := iter(group))
         assert next(records).value == b"b"
         group.commit()
-        assert (list(group.committed().values()), len(group.members())) == ([2], 1)
+        assert list(group.committed().values()) == [2]
+        assert len(group.members()) == 1
 
 
 def shares(store: kafkalite.Store) -> Steps:

@@ -50,7 +50,8 @@ class Client:
         self._sequence = 0
 
     def request(self, kind: type[Struct], version: int) -> Struct:
-        name, rng = kind.__name__, self._rng
+        name = kind.__name__
+        rng = self._rng
         self._group = "share" if "Share" in name else "consumer" if "ConsumerGroup" in name else "classic"
         if "Offset" in name and "Share" not in name:
             self._group = rng.choice(["classic", "consumer", "simple", "simple"])
@@ -132,7 +133,8 @@ class Client:
         return {"value": self._rng.choice(["0", str(2**63 - 1)]), "protocol_type": "consumer"}.get(name, self._topic)
 
     def _batch(self) -> bytes:
-        rng, now = self._rng, clock.now_ms()
+        rng = self._rng
+        now = clock.now_ms()
         base = rng.choice([-(2**61), -1, 0, 2**61]) if self._is_extreme() else now
         producer = [self._fixed("q", "producer_id"), self._fixed("h", "producer_epoch"), self._fixed("i", "sequence")]
         if rng.random() < 0.5:
@@ -164,7 +166,8 @@ def test_extreme_values_in_plausible_requests_break_nothing(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path, caplog: pytest.LogCaptureFixture, seed: int, round_: int
 ) -> None:
     caplog.set_level(logging.ERROR, "kafkalite")
-    rng, store = random.Random(seed + round_), open_store(tmp_path / "s.klite", durability="none")
+    rng = random.Random(seed + round_)
+    store = open_store(tmp_path / "s.klite", durability="none")
     apis = [APIS[key] for key in sorted(ENDPOINTS) if not APIS[key].request.__name__.startswith(LEFT_OUT)]
     names = [api.request.__name__ for api in apis]
     weights = [0.05 if name.startswith(RARE) else 4 if any(map(name.count, FREQUENT)) else 1 for name in names]

@@ -269,7 +269,8 @@ def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, 
     request = most_expensive(api, version, COSTLIEST[name], wide_store.topic("t")._state.topic_id)
     wide_store.backup(tmp_path / "copy.klite")
     with ThreadPoolExecutor(1) as thread, served(tmp_path / "copy.klite") as (pid, connect):
-        greedy, other = connect(), connect()
+        greedy = connect()
+        other = connect()
         greedy.socket.settimeout(PATIENCE_SECONDS)
         claim = InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=600_000)
         producer_id = greedy.call(INIT_PRODUCER_ID, claim).producer_id
@@ -298,7 +299,8 @@ def test_one_more_item_is_refused(tmp_path: Path) -> None:
         for name, row in COSTLIEST.items():
             api = BY_NAME[name]
             if row.path and "." not in row.path and not row.max_count and ENDPOINTS[api.key].max_items <= 10_000:
-                request, client = most_expensive(api, api.last, row, NO_UUID), connect()
+                request = most_expensive(api, api.last, row, NO_UUID)
+                client = connect()
                 getattr(request, row.path).append(getattr(request, row.path)[0])
                 client.send(api, request)
                 assert is_closed(client), name

@@ -46,7 +46,8 @@ def verify(path: Path) -> int:
     with kafkalite.connect(path, create=False) as store:
         assert store.check().ok
         topic = store.topic("t")
-        assert (store.topics(), by_key(topic)) == (["t"], expected(RECORDS))
+        assert store.topics() == ["t"]
+        assert by_key(topic) == expected(RECORDS)
         assert numbers(topic.items()) == [*range(RECORDS - 10, RECORDS)]
         assert [scheduled.value for scheduled in topic.scheduled()] == [b"later"]
         assert [(backlog(group), len(group.partitions)) for group in store.admin.groups()] == [
@@ -84,7 +85,8 @@ def fail(path: Path, step: int) -> bool:
 @LAYOUTS
 @pytest.mark.parametrize("interrupt", [kill, fail])
 def test_an_interruption_at_every_step(tmp_path: Path, name: str, interrupt: Callable[[Path, int], bool]) -> None:
-    path, counts = tmp_path / "store" / name, []
+    path = tmp_path / "store" / name
+    counts = []
     for step in itertools.count(1):
         make(path)
         is_interrupted = interrupt(path, step)
@@ -94,19 +96,22 @@ def test_an_interruption_at_every_step(tmp_path: Path, name: str, interrupt: Cal
         shutil.rmtree(path.parent)
         if not is_interrupted:
             break
-    assert (counts[0], counts[-1]) == (2, 3)
+    assert counts[0] == 2
+    assert counts[-1] == 3
     assert len(counts) > 20
 
 
 @LAYOUTS
 def test_a_power_cut_after_every_change(tmp_path: Path, name: str, seed: int) -> None:
-    before, after = tmp_path / "before", tmp_path / "after"
+    before = tmp_path / "before"
+    after = tmp_path / "after"
     before.mkdir()
     with Machine(before) as machine:
         make(before / name)
         first = len(machine.changes)
         kafkalite.repartition(before / name, "t", 3)
-    simulated, counts = Disk(), {}
+    simulated = Disk()
+    counts = {}
     for moment, change in enumerate(machine.changes):
         simulated.apply(change)
         for fate in (LOST, KEPT, torn(seed + moment)) if moment >= first else ():

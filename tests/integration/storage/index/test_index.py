@@ -116,10 +116,14 @@ def test_a_write_that_begins_while_a_reader_enlarges_the_map_is_repeated(
 ) -> None:
     """Resizing waits for LMDB calls in other threads. Here that is a copy into a pipe, which the test reads late."""
     store = open_store(path, durability="none", **({"max_store_bytes": bound} if bound else {}))
-    topic, engine = store.topic("t", key_index=True), engine_of(store)
+    topic = store.topic("t", key_index=True)
+    engine = engine_of(store)
     topic.append_many([b""] * 500, keys=[b"%0200d" % number for number in range(500)])
-    index, has_grown, has_failed = engine.index, threading.Event(), threading.Event()
-    begin, enlarge_or_raise = index.begin, index.enlarge_or_raise
+    index = engine.index
+    has_grown = threading.Event()
+    has_failed = threading.Event()
+    begin = index.begin
+    enlarge_or_raise = index.enlarge_or_raise
 
     def begin_while_resizing(_db: None = None, _parent: None = None, write: bool = False) -> lmdb.Transaction:
         if write and not has_grown.is_set():

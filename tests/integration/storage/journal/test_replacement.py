@@ -36,11 +36,13 @@ def record_names(root: Path, action: Callable[[], object]) -> list[tuple[Names, 
 
     def on_fault_point(step: str) -> None:
         nonlocal flushed, now, pending, last
-        before, now = now, {entry.name: origins.get(entry.stat().st_ino, "") for entry in root.iterdir()}
+        before = now
+        now = {entry.name: origins.get(entry.stat().st_ino, "") for entry in root.iterdir()}
         if change := {name: now.get(name) for name in before | now if before.get(name) != now.get(name)}:
             pending = [*pending, change]
         if last == "flush directory":
-            flushed, pending = now, []
+            flushed = now
+            pending = []
         moments.append((flushed, pending))
         last = step
 
@@ -54,7 +56,9 @@ def record_names(root: Path, action: Callable[[], object]) -> list[tuple[Names, 
 @pytest.mark.parametrize("is_directory", [False, True])
 def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is_directory: bool) -> None:
     """Each change of a name since the last flush of the directory is kept or lost, in every combination."""
-    root, originals, after = tmp_path / "root", tmp_path / "originals", tmp_path / "after"
+    root = tmp_path / "root"
+    originals = tmp_path / "originals"
+    after = tmp_path / "after"
     old = make(root / "s.db", b"old", is_directory=is_directory)
     make(old.replacement, b"new", is_directory=is_directory)
     shutil.copytree(root, originals)
@@ -81,7 +85,8 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
             states.append(read(after / "s.db"))
             assert states[-1] == [b"old"] or (states[-1], read(after / "s.db.kept")) == ([b"new"], [b"old"])
             shutil.rmtree(after)
-    assert (states[0], states[-2:]) == ([b"old"], [[b"new"]] * 2)
+    assert states[0] == [b"old"]
+    assert states[-2:] == [[b"new"]] * 2
 
 
 @pytest.mark.parametrize("error", [Killed, lambda: OSError(5, "the disk is broken")])

@@ -205,7 +205,8 @@ def test_a_read_only_copy_is_read(place: Place, has_index: bool) -> None:
 
 def test_lmdb_never_sees_a_lock_file_of_a_private_index(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """py-lmdb would refuse whichever file gets its inode next, as "already open"."""
-    seen, open_environment = [], lmdb.open
+    seen = []
+    open_environment = lmdb.open
 
     def recorded(path: bytes, **options: Any) -> lmdb.Environment:
         seen.append(os.path.lexists(path + b"-lock"))

@@ -132,7 +132,9 @@ class Application:
 
     def _enqueue(self, _: kafkalite.Store) -> None:
         """Cancel half of the tasks, at about the time when the worker takes them."""
-        number, tasks, delay_s = next(self._numbers), self.history.tasks, self._draw.choice((0, 0.2))
+        number = next(self._numbers)
+        tasks = self.history.tasks
+        delay_s = self._draw.choice((0, 0.2))
         tasks[number] = "unknown"
         result = step.using(run_after=timedelta(seconds=delay_s) if delay_s else None).enqueue(number)
         if self._draw.random() < 0.5:
@@ -145,7 +147,8 @@ class Application:
 
     def _purge(self, store: kafkalite.Store) -> None:
         """Search the segments at once, because later cleaning would hide what a complete purge has missed."""
-        number, people = next(self._numbers), store.topic("people", create=False)
+        number = next(self._numbers)
+        people = store.topic("people", create=False)
         people.append(value := b"PERSONAL-%d;" % number, key=b"%d" % number)
         people.delete_key(b"%d" % number)
         self._deleted.add(value)

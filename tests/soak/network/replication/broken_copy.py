@@ -67,7 +67,9 @@ def checksums(store: kafkalite.Store, topic: str) -> list[tuple[int, int]]:
 
 def main(size: int) -> Iterator[str]:
     """Yield the problems."""
-    hosts, stopping, segment_bytes = Hosts(), threading.Event(), min(64 << 20, 1 << (size // SEGMENTS).bit_length())
+    hosts = Hosts()
+    stopping = threading.Event()
+    segment_bytes = min(64 << 20, 1 << (size // SEGMENTS).bit_length())
     with hosts.create_store(segment_bytes=segment_bytes) as store:
         store.topic("live")
         for _ in range(size // MB):
@@ -75,7 +77,8 @@ def main(size: int) -> Iterator[str]:
         old = checksums(store, "old")
     hosts.start()
     leader, status = hosts.leader_and_status()
-    follower, epoch = max(set(NAMES) - {leader}), status["epoch"]
+    follower = max(set(NAMES) - {leader})
+    epoch = status["epoch"]
     with ThreadPoolExecutor() as pool:
         appending = pool.submit(append_until, stopping)
         try:
@@ -83,14 +86,17 @@ def main(size: int) -> Iterator[str]:
             shutil.rmtree(hosts.store(follower))
             wait_until(lambda: follower not in hosts.statuses()[leader]["in_sync"], "the follower's removal")
             network.set_rate(size * 8 // MB // COPY_S, follower)
-            start, began = network.received_bytes(follower), time.monotonic()
+            start = network.received_bytes(follower)
+            began = time.monotonic()
             hosts.start()
             yield from break_link(hosts, leader, follower, start, size)
             hosts.leader()
-            sent, seconds = network.received_bytes(follower) - start, time.monotonic() - began
+            sent = network.received_bytes(follower) - start
+            seconds = time.monotonic() - began
         finally:
             stopping.set()
-    live, elections = appending.result(), hosts.leader_and_status()[1]["epoch"] - epoch
+    live = appending.result()
+    elections = hosts.leader_and_status()[1]["epoch"] - epoch
     hosts.stop_in_sync()
     appended = len(live) * APPEND_BYTES
     limit = (size + appended) * OVERHEAD + len(BREAKS) * (segment_bytes + BUFFER_BYTES)

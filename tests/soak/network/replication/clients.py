@@ -185,7 +185,8 @@ class Clients:
         for name in NAMES:
             seen = self.local[name]
             with kafkalite.connect(self._hosts.store(name), create=False) as store:
-                topic, start = store.topic("log"), seen[-1][0] + 1 if seen else 0
+                topic = store.topic("log")
+                start = seen[-1][0] + 1 if seen else 0
                 seen += [(record.offset, record.value) for record in topic.read(0, start=start)]
 
     def _start(self, name: str, *options: str) -> "subprocess.Popen[bytes]":
@@ -212,7 +213,8 @@ def _copy_some(consumer: Consumer, producer: Producer) -> None:
     first: Any = consumer.poll(0.5)
     if first is None or first.error():
         return
-    member, batch = consumer.consumer_group_metadata(), [first]
+    member = consumer.consumer_group_metadata()
+    batch = [first]
     while len(batch) < 10 and (more := consumer.poll(0)) is not None and not more.error():
         batch.append(more)
     producer.begin_transaction()

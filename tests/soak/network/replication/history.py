@@ -36,7 +36,8 @@ class History:
 
 
 def check_events(history: History, events: Sequence[Event]) -> Iterator[str]:
-    stored, last = {event.name: event.offset for event in events}, dict[str, int]()
+    stored = {event.name: event.offset for event in events}
+    last = dict[str, int]()
     for name, count in Counter(event.name for event in events).items():
         if count > 1:
             yield f"repeated: event {name} is stored {count} times"
@@ -58,7 +59,8 @@ def check_events(history: History, events: Sequence[Event]) -> Iterator[str]:
 
 
 def check_steps(history: History, steps: Sequence[int]) -> Iterator[str]:
-    counts, allowed = Counter(steps), {"enqueued": (1,), "canceled": (0,), "unknown": (0, 1)}
+    counts = Counter(steps)
+    allowed = {"enqueued": (1,), "canceled": (0,), "unknown": (0, 1)}
     for number, outcome in history.tasks.items():
         if counts[number] not in allowed[outcome]:
             yield f"{outcome}: task {number} has committed {counts[number]} steps"

@@ -208,7 +208,9 @@ class Fault:
         shutil.rmtree(self._hosts.directory / self._victim)
 
     def restore_snapshot(self) -> None:
-        hosts, store, snapshot = self._hosts, self._hosts.store(self._victim), self._hosts.directory / "snapshot"
+        hosts = self._hosts
+        store = self._hosts.store(self._victim)
+        snapshot = self._hosts.directory / "snapshot"
         hosts.kill(self._victim)
         shutil.copytree(store, snapshot, ignore=shutil.ignore_patterns("run"))
         hosts.start()

@@ -39,8 +39,10 @@ class Link(NamedTuple):
     loss_percent: int = 0
 
 
-FAST, SLOW = Link("fast"), Link("20 Mbit/s", SLOW_MEGABITS)
-LOSSY, SLOW_AND_LOSSY = Link("1 % loss", None, 1), Link("20 Mbit/s and 1 % loss", SLOW_MEGABITS, 1)
+FAST = Link("fast")
+SLOW = Link("20 Mbit/s", SLOW_MEGABITS)
+LOSSY = Link("1 % loss", None, 1)
+SLOW_AND_LOSSY = Link("20 Mbit/s and 1 % loss", SLOW_MEGABITS, 1)
 LINKS = {"large_append": (SLOW, SLOW_AND_LOSSY), "overflow": (FAST,), "bridge_before_copy": (FAST,)}
 """For the kinds that do not run on every link."""
 
@@ -49,7 +51,10 @@ class Fault:
     """One fault. Each public method except `inject` is a kind, and returns a description."""
 
     def __init__(self, run: "Run", kind: str, leader: str, *, is_in_sync: bool) -> None:
-        self._run, self._hosts, self._application, self._draw = run, run.hosts, run.application, run.draw
+        self._run = run
+        self._hosts = run.hosts
+        self._application = run.application
+        self._draw = run.draw
         self._leader = leader
         self._follower, self._third = self._draw.sample([name for name in NAMES if name != leader], 2)
         self._victim = self._draw.choice((leader, leader, self._follower))
@@ -100,7 +105,8 @@ class Fault:
         return self._block(both_ways(self._follower, self._draw.choice((self._leader, self._leader, self._third))))
 
     def flapping(self) -> str:
-        others, since = self._draw.choice((NAMES, self._third)), time.monotonic()
+        others = self._draw.choice((NAMES, self._third))
+        since = time.monotonic()
         self._hold_s += 3
         while not self._is_over(since):
             network.block(both_ways(self._victim, others))
@@ -235,7 +241,8 @@ class Run:
         self.hosts.stop_in_sync()
 
     def check(self) -> Iterator[str]:
-        history, contents = self.application.history, []
+        history = self.application.history
+        contents = []
         for name in NAMES:
             occurrences = search_store(self.hosts.store(name), PERSONAL)
             yield from (f"host {name}: {problem}" for problem in check_purges(history, occurrences))
@@ -255,7 +262,8 @@ class Run:
             yield "no purge, task or cancel has succeeded"
 
     def report(self) -> None:
-        history, faults = self.application.history, [fault for _, fault in self.pauses]
+        history = self.application.history
+        faults = [fault for _, fault in self.pauses]
         appends = Counter(
             outcome if isinstance(outcome, str) else "acknowledged" for outcome in history.appends.values()
         )

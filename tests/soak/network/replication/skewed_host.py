@@ -18,7 +18,9 @@ def install(path: Path, rate: float) -> None:
     assert "kafkalite" not in sys.modules, "it would keep the real clocks"
     with path.open("rb") as file:
         offset = mmap.mmap(file.fileno(), OFFSET_NS.size, access=mmap.ACCESS_READ)
-    time_ns, monotonic_ns, clock_gettime_ns = time.time_ns, time.monotonic_ns, time.clock_gettime_ns
+    time_ns = time.time_ns
+    monotonic_ns = time.monotonic_ns
+    clock_gettime_ns = time.clock_gettime_ns
     vars(time).update(
         time_ns=lambda: time_ns() + OFFSET_NS.unpack(offset)[0],
         monotonic=lambda: monotonic_ns() * rate / 1e9,

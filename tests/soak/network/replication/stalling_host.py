@@ -30,7 +30,9 @@ def wait_while(flag: Path) -> None:
 
 
 def install(prefix: str) -> None:
-    disk_flag, bucket_flag, put = Path(f"{prefix}.disk"), Path(f"{prefix}.bucket"), obstore.put
+    disk_flag = Path(f"{prefix}.disk")
+    bucket_flag = Path(f"{prefix}.bucket")
+    put = obstore.put
 
     def put_late(*arguments: Any, **named: Any) -> None:
         wait_while(bucket_flag)

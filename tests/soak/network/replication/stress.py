@@ -57,7 +57,8 @@ def report(when: str, hosts: Hosts, clients: Clients) -> None:
 
 def compare(what: str, found: Sequence[int], expected: Sequence[int]) -> Iterator[str]:
     """Print the counts, and yield a problem unless both are equal."""
-    lost, duplicated = len(set(expected) - set(found)), len(found) - len(set(found))
+    lost = len(set(expected) - set(found))
+    duplicated = len(found) - len(set(found))
     print(f"  {what}: {len(found)} records, lost: {lost}, duplicated: {duplicated}")
     if list(found) != list(expected):
         yield f"{what}: {lost} lost, {duplicated} duplicated, {len(set(found) - set(expected))} unexpected"
@@ -72,7 +73,8 @@ def check_producers(final: Mapping[Partition, Log], clients: Clients) -> Iterato
     stored = {n // RECORDS_PER_TRANSACTION for partition in (0, 1) for n in numbers(final["tx", partition])}
     committed = [n for n, how in clients.outcomes.items() if how == "committed" or (how == "unknown" and n in stored)]
     for partition in (0, 1):
-        log, out = numbers(final["log", partition]), numbers(final["out", partition])
+        log = numbers(final["log", partition])
+        out = numbers(final["out", partition])
         sent = sorted(n for n in clients.acknowledged if n % 2 == partition)
         yield from compare(f"idempotent producer {partition}", log, sent)
         parts = [
@@ -125,7 +127,10 @@ def wait_for_consumer(hosts: Hosts, clients: Clients) -> None:
 
 def main(seconds: int, seed: int) -> bool:
     """Return whether the run had no problem."""
-    hosts, draw, faults, due = Hosts(), random.Random(seed), Counter[str](), list[str]()
+    hosts = Hosts()
+    draw = random.Random(seed)
+    faults = Counter[str]()
+    due = list[str]()
     create_store(hosts)
     hosts.start()
     hosts.leader()
@@ -134,7 +139,8 @@ def main(seconds: int, seed: int) -> bool:
     began = time.monotonic()
     while (elapsed := time.monotonic() - began) < seconds:
         time.sleep(2)
-        leader, due = hosts.leader(), due or draw.sample(KINDS, len(KINDS))
+        leader = hosts.leader()
+        due = due or draw.sample(KINDS, len(KINDS))
         clients.read_locally()
         kind = due.pop()
         print(f"{elapsed:5.0f} s  {kind}, {leader} leads, {len(clients.acknowledged)} acknowledged", flush=True)

@@ -31,7 +31,8 @@ def write(url: str, number: int, log: Path, stop: Event) -> None:
         for attempt in range(2**62):
             if stop.is_set():
                 return
-            key, name = f"key-{draw.randrange(KEYS)}", f"{number}-{attempt}"
+            key = f"key-{draw.randrange(KEYS)}"
+            name = f"{number}-{attempt}"
             latest = events.get(key)
             previous = -1 if latest is None else latest.offset
             try:
@@ -47,8 +48,10 @@ def write(url: str, number: int, log: Path, stop: Event) -> None:
 
 @pytest.mark.needs("etcd")
 def test_each_keys_history_is_serial_and_has_each_acknowledged_event_once(tmp_path: Path, seed: int) -> None:
-    context, draw = multiprocessing.get_context("fork"), random.Random(seed)
-    stop, logs = context.Event(), [tmp_path / f"writer-{number}.jsonl" for number in range(WRITERS)]
+    context = multiprocessing.get_context("fork")
+    draw = random.Random(seed)
+    stop = context.Event()
+    logs = [tmp_path / f"writer-{number}.jsonl" for number in range(WRITERS)]
     (directory := tmp_path / "hosts").mkdir()
     with replicas(directory) as hosts, kafkalite.connect(hosts.url) as store:
         events = store.topic("events", partitions=4, key_index=True, key=str, value=kafkalite.JSON)

@@ -44,7 +44,8 @@ def test_a_copy_resumes_after_its_link_breaks(tmp_path: Path, capfd: pytest.Capt
 
 
 def test_the_checks_notice_each_violation() -> None:
-    first, second = Event(0, "key", "first", -1), Event(1, "key", "second", 0)
+    first = Event(0, "key", "first", -1)
+    second = Event(1, "key", "second", 0)
     history = History(
         appends={"first": 0, "second": 1, "refused": "conflict", "timed out": "unknown"},
         lookups=[Lookup("key", -1, None), Lookup("key", 0, first)],

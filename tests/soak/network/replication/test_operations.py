@@ -101,7 +101,8 @@ class Load:
 
     def step(self, name: str) -> None:
         """Wait until both writers have made progress, and print the longest pause of each since the last step."""
-        end, before = time.monotonic() + MAX_OUTAGE_S, {topic: len(times) for topic, times in self._times.items()}
+        end = time.monotonic() + MAX_OUTAGE_S
+        before = {topic: len(times) for topic, times in self._times.items()}
         while any(len(times) < before[topic] + WRITES_PER_STEP for topic, times in self._times.items()):
             assert not self._failures
             assert time.monotonic() < end, f"the writers are stuck after: {name}"
@@ -144,7 +145,8 @@ def cluster(hosts: Replicas, *arguments: object) -> None:
 @contextlib.contextmanager
 def loaded(directory: Path, source: Path) -> Iterator[tuple[Replicas, Load]]:
     hosts = Replicas(directory)
-    hosts.source, hosts.secret = source, directory / "cluster.pem"
+    hosts.source = source
+    hosts.secret = directory / "cluster.pem"
     cluster(hosts, "secret", hosts.secret)
     with contextlib.ExitStack() as stack:
         stack.callback(hosts.stop)
@@ -193,7 +195,8 @@ def test_a_rolling_upgrade_and_downgrade(tmp_path: Path, previous: Path) -> None
 def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
     """In the end, none of the addresses is left that the clients were given."""
     with loaded(tmp_path, ROOT) as (hosts, load):
-        first, left = hosts.peers, set(NAMES)
+        first = hosts.peers
+        left = set(NAMES)
         for number, (is_leader, is_dead) in enumerate([(True, False), (False, True), (True, True), (False, False)], 2):
             leader = hosts.leader()
             name = leader if is_leader else min(set(NAMES) - {leader}, key=lambda name: (name not in left, name))
@@ -203,7 +206,9 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
             if number == 2:
                 stale = min(left)
                 assert hosts.wait(stale, terminate=True) == 0
-                current, hosts.peers, secret = hosts.peers, first, hosts.secret
+                current = hosts.peers
+                hosts.peers = first
+                secret = hosts.secret
                 hosts.secret = tmp_path / "cluster.pem"
                 hosts.start()
                 hosts.peers = current
@@ -230,7 +235,9 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
 
 def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
     """Follow the documented procedure. Then the old host comes back, and must stop."""
-    directory, old_peers, old_secret = hosts.directory, hosts.peers, hosts.secret
+    directory = hosts.directory
+    old_peers = hosts.peers
+    old_secret = hosts.secret
     time.sleep(METADATA_MAX_AGE)  # until the clients know the host that came before
     if is_dead:
         hosts.kill(name)

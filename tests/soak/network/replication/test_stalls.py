@@ -140,7 +140,9 @@ def values(path: Path) -> list[int | None]:
 @pytest.mark.needs("etcd")
 @pytest.mark.timeout(120 + 20 * STALLS)
 def test_lookups_are_linearizable(tmp_path: Path, seed: int, capfd: pytest.CaptureFixture[str]) -> None:
-    url, draw, stalls = (tmp_path / "bucket").as_uri(), random.Random(seed), Counter[str]()
+    url = (tmp_path / "bucket").as_uri()
+    draw = random.Random(seed)
+    stalls = Counter[str]()
     hosts = Replicas(tmp_path, "--backup", url, "--backup-interval", "200ms", "--log-level", "info")
     hosts.program = lambda name: [*PROGRAM, str(tmp_path / name)]
     try:

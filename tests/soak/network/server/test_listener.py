@@ -45,7 +45,8 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
 ) -> None:
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # for the server, too
-    path, port = tmp_path / "shop.klite", reserve_port()
+    path = tmp_path / "shop.klite"
+    port = reserve_port()
     with kafkalite.connect(path, durability="interval") as store:
         store.topic("orders")
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port), "-c", "max.connections=2000"]

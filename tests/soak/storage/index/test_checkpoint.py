@@ -23,7 +23,8 @@ STEPS = ("append", "append", "compact", "remove", "delete", "commit", "forget", 
 def random_step(store: kafkalite.Store, draw: random.Random) -> None:
     """One change of those that leave traces in the index."""
     topics = [name for name in store.topics() if name != "compacted"]
-    name, group = f"t{draw.randrange(6)}", f"group-{draw.randrange(4)}"
+    name = f"t{draw.randrange(6)}"
+    group = f"group-{draw.randrange(4)}"
     match draw.choice(STEPS):
         case "append":
             store.topic(name).append(bytes(draw.choice((10, 1000, 6000))), timestamp_ms=draw.randrange(10**6))

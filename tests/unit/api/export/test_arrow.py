@@ -67,8 +67,14 @@ def test_fields_of_json_become_columns(store: kafkalite.Store) -> None:
     assert [first[name] for name in OWN] == [
         "alice", 0, 0, dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [("a", "1")], None,
     ]  # fmt: skip
-    assert [second["item"], second["mixed"], second["big"]] == ['{"name":"pot"}', "1", 2**64]
-    assert [second["id_1"], second["ID"], second["_key_1"], third["_1"], third["mixed"]] == [2, 9, 7, 1, "one"]
+    assert second["item"] == '{"name":"pot"}'
+    assert second["mixed"] == "1"
+    assert second["big"] == 2**64
+    assert second["id_1"] == 2
+    assert second["ID"] == 9
+    assert second["_key_1"] == 7
+    assert third["_1"] == 1
+    assert third["mixed"] == "one"
 
 
 def test_fields_of_a_type_are_columns_of_an_empty_topic_too(store: kafkalite.Store) -> None:
@@ -104,7 +110,9 @@ def test_values_without_fields_are_one_column(store: kafkalite.Store, value: Any
     topic = store.topic("plain", key=int, value=value)
     topic.append(given, key=7)
     (row,) = rows(topic)
-    assert (row["_key"], row["_value"], row["_error"]) == (7, expected, None)
+    assert row["_key"] == 7
+    assert row["_value"] == expected
+    assert row["_error"] is None
     assert list(row) == [*OWN, "_value"]
 
 
@@ -152,11 +160,9 @@ def test_hostile_records_are_shown(store: kafkalite.Store) -> None:
     )
     topic.append(b"[" * 100_000)
     first, second = rows(topic)
-    assert (first["_key"], dict(first["_headers"]), first["_timestamp"].year) == (
-        "\\xff",
-        {"h": "\\xfe", "n": None},
-        9999,
-    )
+    assert first["_key"] == "\\xff"
+    assert dict(first["_headers"]) == {"h": "\\xfe", "n": None}
+    assert first["_timestamp"].year == 9999
     assert list(first) == ["a_1", "b", *OWN]
     assert second["_error"]
 

@@ -52,7 +52,8 @@ def test_many_batches_whose_flush_failed_are_there_once(store: kafkalite.Store, 
 
 
 def test_a_callback_may_send_and_wait(store: kafkalite.Store) -> None:
-    first, second = store.topic("first"), store.topic("second")
+    first = store.topic("first")
+    second = store.topic("second")
     offsets: list[int] = []
     with store.producer() as producer:
         delivery = producer.send(first, b"1")
@@ -62,7 +63,8 @@ def test_a_callback_may_send_and_wait(store: kafkalite.Store) -> None:
 
 
 def test_a_slow_callback_delays_no_other_delivery(store: kafkalite.Store) -> None:
-    topic, release = store.topic("t"), threading.Event()
+    topic = store.topic("t")
+    release = threading.Event()
     with store.producer() as slow, store.producer() as other:
         slow.send(topic, b"1").add_done_callback(lambda _: release.wait(PATIENCE))
         assert slow.send(topic, b"2").result(PATIENCE).offset in (0, 1)
@@ -86,7 +88,8 @@ def test_callbacks_run_in_the_order_of_the_records(store: kafkalite.Store) -> No
 
 def test_a_lingering_batch_is_tried_again_when_no_segment_could_be_prepared(store: kafkalite.Store) -> None:
     engine_of(store).allocator.is_preparing = True  # so that the commit itself prepares the next segment
-    topic, called = store.topic("t"), threading.Event()
+    topic = store.topic("t")
+    called = threading.Event()
     topic.append(bytes(400_000))
     failed: list[str] = []
 

@@ -47,18 +47,21 @@ def test_opening_a_store_delivers_what_is_due(open_store: OpenStore, path: Path,
     manual_clock.advance(5)
     with open_store(path, read_only=True) as store:
         manual_clock.advance(1)
-        assert (store.topic("t").scheduled_count(), store.topic("t").end_offsets()) == (2500, {0: 0})
+        assert store.topic("t").scheduled_count() == 2500
+        assert store.topic("t").end_offsets() == {0: 0}
     assert open_store(path).topic("t").end_offsets() == {0: 2500}
 
 
 def test_a_backlog_does_not_hold_up_another_topic(store: Store, manual_clock: ManualClock) -> None:
-    bulk, urgent = store.topic("bulk"), store.topic("urgent")
+    bulk = store.topic("bulk")
+    urgent = store.topic("urgent")
     bulk.append_many([b"x"] * 3 * delayed.ROWS_PER_CHUNK, delay=1)
     urgent.append(b"y", delay=2)
     manual_clock.jump(2)
     engine = engine_of(store)
     assert timer_of(engine)._try_deliver_chunk() == 0
-    assert (bulk.end_offsets(), urgent.end_offsets()) == ({0: delayed.ROWS_PER_CHUNK}, {0: 1})
+    assert bulk.end_offsets() == {0: delayed.ROWS_PER_CHUNK}
+    assert urgent.end_offsets() == {0: 1}
 
 
 def test_the_rows_of_a_deleted_topic_are_removed(store: Store, manual_clock: ManualClock) -> None:
@@ -74,7 +77,8 @@ def test_a_record_is_either_canceled_or_delivered(
     store: Store, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
     """The second operation begins while the record is still in the index, just before the first one commits."""
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     schedule_id = str(topic.append(b"x", delay=1).schedule_id)
     manual_clock.jump(2)
     operations = {"delivery": timer_of(engine)._try_deliver_chunk, "cancellation": partial(topic.cancel, schedule_id)}
@@ -91,7 +95,9 @@ def test_a_record_is_either_canceled_or_delivered(
         patch.setattr(disk, "on_fault_point", overlap)
         outcomes = {first: operations[first](), second: started[0].result()}
     is_canceled = first == "cancellation"
-    assert (outcomes["cancellation"], len(list(topic.read())), rows(store)) == (is_canceled, not is_canceled, 0)
+    assert outcomes["cancellation"] == is_canceled
+    assert len(list(topic.read())) == (not is_canceled)
+    assert rows(store) == 0
 
 
 def test_the_cost_of_canceling_does_not_grow_with_the_records_that_are_due_together(store: Store) -> None:
@@ -120,7 +126,8 @@ def test_timestamp_rules_count_from_the_due_time(store: Store, manual_clock: Man
 
 def test_settings_that_change_while_records_wait_refuse_none(store: Store, manual_clock: ManualClock) -> None:
     store.alter(segment_bytes=1 << 20)
-    topic, values = store.topic("t"), [bytes(400_000), bytes(1 << 20)] * 3
+    topic = store.topic("t")
+    values = [bytes(400_000), bytes(1 << 20)] * 3
     for value in values:
         topic.append(value, delay=1)
     store.alter(max_commit_bytes=1 << 20)
@@ -130,7 +137,8 @@ def test_settings_that_change_while_records_wait_refuse_none(store: Store, manua
 
 
 def test_retention_does_not_remove_a_record_as_it_arrives(store: Store, manual_clock: ManualClock) -> None:
-    topic, now_ms = store.topic("t", retention_ms=100_000), clock.now_ms()
+    topic = store.topic("t", retention_ms=100_000)
+    now_ms = clock.now_ms()
     with pytest.raises(InvalidTimestampError, match="retention_ms=100000"):
         topic.append(b"refused", delay=101, timestamp_ms=now_ms)
     for delay in (10, 60):
@@ -142,7 +150,8 @@ def test_retention_does_not_remove_a_record_as_it_arrives(store: Store, manual_c
 
 @pytest.mark.usefixtures("stored_batches")
 def test_due_records_with_any_timestamps_form_valid_batches(store: Store, manual_clock: ManualClock) -> None:
-    topic, stamps = store.topic("t"), [-(2**61), 2**63 - 1, -(2**61), -1, 0, 2**63 - 1]
+    topic = store.topic("t")
+    stamps = [-(2**61), 2**63 - 1, -(2**61), -1, 0, 2**63 - 1]
     with store.transaction() as transaction:
         for stamp in stamps:
             transaction.send_many(topic, [b"x"], timestamps_ms=[stamp], delay=1, validate=False)
@@ -154,7 +163,8 @@ def test_due_records_with_any_timestamps_form_valid_batches(store: Store, manual
 
 
 def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: ManualClock) -> None:
-    jobs, count = store.topic("jobs", value=int), MAX_SPANS + 500
+    jobs = store.topic("jobs", value=int)
+    count = MAX_SPANS + 500
     jobs.append_many(range(count))
     with store.share_group("g", jobs) as group, store.share_group("other", jobs) as other:
         while polled := group.poll(timeout=0, max_records=500):
@@ -164,7 +174,8 @@ def test_waiting_retries_do_not_hold_up_new_records(store: Store, manual_clock: 
         assert [job.value for job in group.poll(timeout=0)] == [-1]
         assert sum(1 for _ in other.records(until="end")) == count + 1
         assert group.poll(timeout=0) == []
-        assert (group.lag(), group.describe()[0]["delayed"]) == ({TopicPartition("jobs", 0): count}, count)
+        assert group.lag() == {TopicPartition("jobs", 0): count}
+        assert group.describe()[0]["delayed"] == count
         assert store.admin.groups("g")[0].partitions[0].committed == 0
         manual_clock.jump(400)
         jobs.append_many([-2, -3])
@@ -196,14 +207,16 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
 @pytest.mark.slow
 def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clock: ManualClock, seed: int) -> None:
     """Compared with a model: each record is canceled or in its topic from its due time on; jobs retry on time."""
-    draw, path = random.Random(seed), tmp_path / "store.klite"
+    draw = random.Random(seed)
+    path = tmp_path / "store.klite"
     due: dict[int, int] = {}
     ids: dict[int, str] = {}
     retry_at: dict[int, int] = {}
     deliveries: Counter[int] = Counter()
     store = kafkalite.connect(path, durability="none", segment_bytes=1 << 19)
     for turn, action in enumerate(["compact", "rebuild", "backup", "repartition", "vacuum", "repair"] * 3):
-        keyed, jobs = store.topic("keyed", key=int, value=int), store.topic("jobs", value=int)
+        keyed = store.topic("keyed", key=int, value=int)
+        jobs = store.topic("jobs", value=int)
         for number in range(10 * turn, 10 * turn + 10):
             sent = keyed.append(number, key=number, delay=draw.randint(1, 60))
             due[number], ids[number] = sent.timestamp_ms, str(sent.schedule_id)
@@ -225,7 +238,8 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
                 kafkalite.repair(path)
             store = kafkalite.connect(path)
         manual_clock.advance(draw.randint(1, 15))
-        keyed, now_ms = store.topic("keyed", key=int, value=int), clock.now_ms()
+        keyed = store.topic("keyed", key=int, value=int)
+        now_ms = clock.now_ms()
         for number in draw.sample(list(ids)[-30:], 4):
             is_waiting = due.get(number, 0) > now_ms
             assert keyed.cancel(ids[number]) == is_waiting

@@ -44,7 +44,8 @@ def test_send_many_gives_offsets_by_partition_from_its_first_record_to_its_last(
 def test_a_failure_is_the_exception_and_what_result_raises(store: Store) -> None:
     topic = store.topic("gone")
     with store.producer(linger_ms=AN_HOUR) as producer:
-        first, other = producer.send(topic, b"v"), producer.send(topic, b"w")
+        first = producer.send(topic, b"v")
+        other = producer.send(topic, b"w")
         store.delete_topic("gone")
         error = first.exception(PATIENCE)
         assert isinstance(error, UnknownTopicError)
@@ -55,7 +56,8 @@ def test_a_failure_is_the_exception_and_what_result_raises(store: Store) -> None
 
 
 def test_a_batch_that_fails_leaves_the_others_of_its_commit(store: Store) -> None:
-    kept, gone = store.topic("kept"), store.topic("gone")
+    kept = store.topic("kept")
+    gone = store.topic("gone")
     with store.producer(linger_ms=AN_HOUR) as producer:
         deliveries = [producer.send(topic, b"v") for topic in (kept, gone, kept, gone)]
         store.delete_topic("gone")
@@ -88,7 +90,8 @@ def test_callbacks_are_called_once_with_their_delivery_in_the_order_they_came(st
     topic = store.topic("t")
     called: list[tuple[str, Delivery[Any]]] = []
     with store.producer(linger_ms=AN_HOUR) as producer:
-        first, second = producer.send(topic, b"1"), producer.send(topic, b"2")
+        first = producer.send(topic, b"1")
+        second = producer.send(topic, b"2")
         for name, delivery in (("a", first), ("b", second), ("c", first)):
             delivery.add_done_callback(lambda done, name=name: called.append((name, done)))
         assert called == []

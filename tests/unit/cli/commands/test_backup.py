@@ -21,7 +21,8 @@ def run(*arguments: object) -> Result:
 @pytest.mark.parametrize("name", ["copy.klite", "copy", "copy.d/"])
 def test_a_backup_is_a_store(shop: Path, name: str, tmp_path: Path) -> None:
     result = run(shop, f"{tmp_path}/{name}")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert str(tmp_path / name.rstrip("/")) in result.stdout
     assert (tmp_path / name).is_dir() is not name.endswith(".klite")
     with kafkalite.connect(tmp_path / name, create=False) as copy:
@@ -43,7 +44,8 @@ def test_json_is_one_object(shop: Path, tmp_path: Path) -> None:
 def test_an_existing_target_fails_with_one_line(shop: Path, tmp_path: Path) -> None:
     (tmp_path / "there.klite").write_text("not yours")
     result = run(shop, tmp_path / "there.klite")
-    assert (result.exit_code, result.stdout) == (1, "")
+    assert result.exit_code == 1
+    assert result.stdout == ""
     assert result.stderr.startswith("kafkalite: ")
     assert "never overwrites anything" in result.stderr
     assert result.stderr.count("\n") == 1

@@ -50,7 +50,9 @@ def test_a_named_store_keeps_the_records(
     options = (*options, "--num-records", 300, "--record-size", 33, "--partitions", partitions)
     result = run("bench", subcommand, "-s", path, "--topic", "measured", "--durability", "interval", "--json", *options)
     report = json.loads(result.stdout)
-    assert (report["records"], report["durability"], report["store"]) == (300, "interval", str(path))
+    assert report["records"] == 300
+    assert report["durability"] == "interval"
+    assert report["store"] == str(path)
     assert 0 < report["p50_latency_ms"] <= report["p99_latency_ms"] <= report["max_latency_ms"]
     with kafkalite.connect(path, create=False) as store:
         topic = store.topic("measured")

@@ -9,9 +9,12 @@ from tests.unit.storage.kit import LOG, copy, flip, frames_of
 
 def test_a_healthy_store_exits_with_status_0(run: Run, orders: Path) -> None:
     result = run("check", orders)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     shown = dict(line.split(None, 1) for line in result.stdout.splitlines())
-    assert (shown["result"], shown["records"], shown["topics"]) == ("ok", "7", "1")
+    assert shown["result"] == "ok"
+    assert shown["records"] == "7"
+    assert shown["topics"] == "1"
 
 
 def test_the_store_may_come_from_the_option_or_the_environment(run: Run, orders: Path) -> None:
@@ -40,7 +43,8 @@ def test_damage_ends_with_status_1_and_is_located(run: Run, orders: Path) -> Non
     assert result.exit_code == 1
     assert "unreadable: topic 'orders', partition 0: offsets 0 to 2" in result.stdout
     report = json.loads(run("check", orders, "--json").stdout)
-    assert (report["ok"], report["cannot_open"]) == (False, None)
+    assert report["ok"] is False
+    assert report["cannot_open"] is None
     flip(orders, at + 105)
 
 
@@ -57,6 +61,7 @@ def test_a_store_that_cannot_be_opened_is_explained(run: Run, orders: Path, tmp_
 
 def test_a_file_that_is_not_a_store_is_a_one_line_error(run: Run, tmp_path: Path) -> None:
     result = run("check", tmp_path / "absent.klite")
-    assert (result.exit_code, result.stdout) == (1, "")
+    assert result.exit_code == 1
+    assert result.stdout == ""
     assert result.stderr.startswith("kafkalite: there is no store at")
     assert not (tmp_path / "absent.klite").exists()

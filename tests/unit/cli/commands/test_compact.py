@@ -20,7 +20,8 @@ def test_compact_prints_its_report(tmp_path: Path) -> None:
         topic.append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"a"])
         store.topic("clicks", partitions=2, retention_ms=0).append_many([b"old", b"old"], timestamps_ms=[0, 0])
     result = run(path, "--json")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert json.loads(result.stdout) == {"expired": 2, "superseded": 1, "freed_bytes": 0, "problems": [], "merged": 0}
     assert "0 records" in run(path).stdout
     with kafkalite.connect(path) as store:
@@ -47,5 +48,7 @@ def test_purge_erases_removed_records(tmp_path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("users").append(b"erase me")
         store.delete_topic("users")
-    assert (run(path).exit_code, b"erase me" in path.read_bytes()) == (0, True)
-    assert (run(path, "--purge").exit_code, b"erase me" in path.read_bytes()) == (0, False)
+    assert run(path).exit_code == 0
+    assert b"erase me" in path.read_bytes()
+    assert run(path, "--purge").exit_code == 0
+    assert (b"erase me" in path.read_bytes()) is False

@@ -41,7 +41,8 @@ from tests.unit.local.read.waiting import on_wait
 )
 def test_start_and_end_positions(run: Run, orders: Path, options: tuple[str, ...], values: str) -> None:
     result = run("consume", "-s", orders, "orders", *options)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert sorted(result.stdout.split()) == list(values)
 
 
@@ -97,7 +98,8 @@ def test_missing_topic_or_partition_is_reported(
     run: Run, orders: Path, arguments: tuple[str, ...], complaint: str
 ) -> None:
     result = run("consume", "-s", orders, *arguments)
-    assert (result.exit_code, result.stdout) == (1, "")
+    assert result.exit_code == 1
+    assert result.stdout == ""
     assert complaint in result.stderr
     assert result.stderr.count("\n") == 1
 
@@ -110,7 +112,8 @@ def test_follow_prints_new_records(run: Run, orders: Path, options: tuple[str, .
         start = () if "-o" in options else ("-o", "latest")
         with on_wait(lambda: store.topic("orders").append(b"later", partition=0), once=False):
             result = run("consume", "-s", orders, *options, *start, "-F", "-n", 3)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert len(result.stdout.splitlines()) == 3
     assert set(result.stdout.split()) == {"later"}
 
@@ -125,7 +128,8 @@ def test_follow_follows_partitions_that_are_added(run: Run, orders: Path, start:
 
     with on_wait(grow, once=False):
         result = run("consume", "-s", orders, "orders", "-o", start, "-F", "-n", 8, "--format", r"%p %v\n")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     added = [line for line in result.stdout.splitlines() if line.endswith(" new")]
     assert len(added) >= 3
     assert min(int(line.split()[0]) for line in added) >= 2

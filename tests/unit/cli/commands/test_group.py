@@ -29,10 +29,8 @@ def offsets(run: Run, path: Path, name: str = "billing") -> list[int | None]:
 
 def test_list_shows_state_members_and_lag(run: Run, billed: Path) -> None:
     done = run("group", "list", billed)
-    assert (done.exit_code, done.stdout.split()) == (
-        0,
-        ["GROUP", "TYPE", "STATE", "MEMBERS", "LAG", "billing", "Consumer", "Empty", "0", "2"],
-    )
+    assert done.exit_code == 0
+    assert done.stdout.split() == ["GROUP", "TYPE", "STATE", "MEMBERS", "LAG", "billing", "Consumer", "Empty", "0", "2"]
     assert json.loads(run("group", "list", billed, "--json").stdout) == {
         "group": "billing", "type": "Consumer", "state": "Empty", "stalled": False, "members": 0, "lag": 2
     }  # fmt: skip
@@ -64,8 +62,11 @@ def test_describe_shows_members_and_assignments(run: Run, billed: Path) -> None:
         text = run("group", "describe", "-s", billed, "billing").stdout
         described = json.loads(run("group", "describe", "-s", billed, "billing", "--json").stdout)
     (member,) = described["members"]
-    assert (described["state"], described["lag"]) == ("Stable", 2)
-    assert (member["client"], member["instance"], member["epoch"]) == ("bill", "desk", described["epoch"])
+    assert described["state"] == "Stable"
+    assert described["lag"] == 2
+    assert member["client"] == "bill"
+    assert member["instance"] == "desk"
+    assert member["epoch"] == described["epoch"]
     assert member["partitions"] == ["orders-0", "orders-1"]
     assert [(row["committed"], row["end"], row["lag"], row["owner"]) for row in described["partitions"]] == [
         (3, 3, 0, member["member"]), (0, 2, 2, member["member"]),
@@ -80,12 +81,10 @@ def test_describe_shows_a_share_group_with_start_offsets_and_records_in_flight(r
         group.poll(max_records=1)
         text = run("group", "describe", "-s", orders, "billing").stdout
         described = json.loads(run("group", "describe", "-s", orders, "billing", "--json").stdout)
-    assert (described["type"], described["state"], described["lag"], len(described["members"])) == (
-        "Share",
-        "Stable",
-        4,
-        1,
-    )
+    assert described["type"] == "Share"
+    assert described["state"] == "Stable"
+    assert described["lag"] == 4
+    assert len(described["members"]) == 1
     assert sum(partition["in_flight"] for partition in described["partitions"]) == 1
     assert "TOPIC PARTITION START END LAG IN-FLIGHT DELAYED" in " ".join(text.split())
 
@@ -136,7 +135,8 @@ def test_seek_creates_a_missing_group(run: Run, orders: Path) -> None:
     assert run("group", "seek", "-s", orders, "new", "-t", "orders", "-o", "latest").exit_code == 0
     assert offsets(run, orders, "new") == [3, 2]
     done = run("group", "seek", "-s", orders, "other", "-o", "latest")
-    assert (done.exit_code, "there is no group 'other'" in done.stderr) == (1, True)
+    assert done.exit_code == 1
+    assert "there is no group 'other'" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,8 @@ def test_seek_creates_a_missing_group(run: Run, orders: Path) -> None:
 )
 def test_an_invalid_seek_changes_nothing(run: Run, billed: Path, given: list[str], why: str) -> None:
     done = run("group", "seek", "-s", billed, "billing", *given)
-    assert (done.exit_code, why in done.stderr) == (1, True)
+    assert done.exit_code == 1
+    assert why in done.stderr
     assert offsets(run, billed) == [3, 0]
 
 
@@ -160,13 +161,15 @@ def test_seek_and_delete_are_refused_while_there_are_members(run: Run, billed: P
             ["delete", "-s", billed, "billing", "--yes"],
         ):
             done = run("group", *subcommand)
-            assert (done.exit_code, "stop them" in done.stderr) == (1, True)
+            assert done.exit_code == 1
+            assert "stop them" in done.stderr
     assert offsets(run, billed) == [3, 0]
 
 
 def test_delete_removes_the_group_and_its_offsets(run: Run, billed: Path) -> None:
     done = run("group", "delete", "-s", billed, "nobody", "billing")
-    assert (done.exit_code, done.stdout) == (1, "billing: deleted\n")
+    assert done.exit_code == 1
+    assert done.stdout == "billing: deleted\n"
     assert "there is no group 'nobody'" in done.stderr
     assert run("group", "list", billed, "--json").stdout == ""
     with kafkalite.connect(billed) as store, store.consumer_group("billing", ["orders"]) as group:
@@ -182,7 +185,8 @@ def test_lag_is_the_same_everywhere(run: Run, orders: Path) -> None:
         metrics = {
             family.name: [sample.value for sample in family.samples] for family in StoreCollector(store).collect()
         }
-        assert (metrics["kafka_consumergroup_lag"], metrics["kafka_consumergroup_lag_sum"]) == ([1, -1], [1])
+        assert metrics["kafka_consumergroup_lag"] == [1, -1]
+        assert metrics["kafka_consumergroup_lag_sum"] == [1]
         with api_of(store) as api:
             assert api("group", group="billing")["lag"] == 1
             assert [row["lag"] for row in api("offsets", group="billing")["rows"]] == [1, None]

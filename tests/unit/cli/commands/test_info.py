@@ -19,7 +19,8 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
         size = sum(partition.size_bytes or 0 for partition in store.admin.partition_stats("a"))
     result = run("info", layout_path, "--json")
     info = json.loads(result.stdout)
-    assert (info["store"], info["state"]) == (str(layout_path), "sealed")
+    assert info["store"] == str(layout_path)
+    assert info["state"] == "sealed"
     assert info["layout"] == ("single file" if layout_path.suffix else "directory")
     assert info["settings"]["durability"] == "interval"
     assert info["topics"] == [

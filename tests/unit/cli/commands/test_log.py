@@ -86,14 +86,17 @@ def test_dump_and_verify_beside_a_store_in_use(run: Run, orders: Path) -> None:
         store.topic("orders").append(b"just now")
         assert any(entry.get("name") == "orders-0" for entry in dumped(run, orders))
         result = run("log", "verify", orders)
-        assert (result.exit_code, result.stderr) == (0, "")
+        assert result.exit_code == 0
+        assert result.stderr == ""
 
 
 @pytest.mark.usefixtures("regular_first_segment")
 def test_verify_prints_a_summary(run: Run, layout_path: Path) -> None:
     with_segments(layout_path)
     report = json.loads(run("log", "verify", layout_path, "--json").stdout)
-    assert (report["ok"], report["segments"], report["damages"]) == (True, 3, [])
+    assert report["ok"] is True
+    assert report["segments"] == 3
+    assert report["damages"] == []
     assert report["records"] >= 24 + 2
     assert run("log", "verify", layout_path).stdout.startswith("ok: 3 segments, ")
 
@@ -182,7 +185,8 @@ def test_creation_that_was_not_finished_holds_nothing(run: Run, tmp_path: Path) 
 
 def test_verify_skips_freed_segments(run: Run, layout_path: Path) -> None:
     with kafkalite.connect(layout_path, segment_bytes=512 * 1024) as store:
-        topic, kept = store.topic("t"), store.topic("kept")
+        topic = store.topic("t")
+        kept = store.topic("kept")
         for _ in range(3):
             for _ in range(12):
                 topic.append(bytes(100_000))

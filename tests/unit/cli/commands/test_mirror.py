@@ -21,7 +21,9 @@ def values(path: Path, topic: str) -> list[bytes | None]:
 def test_once_copies_the_chosen_topics_and_ends(shop: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy.klite"
     result = CliRunner().invoke(cli, ["mirror", str(shop), str(copy), "--once", "-x", "users"])
-    assert (result.exit_code, result.stdout, result.stderr) == (0, "", f"3 records copied to {copy}\n")
+    assert result.exit_code == 0
+    assert result.stdout == ""
+    assert result.stderr == f"3 records copied to {copy}\n"
     assert values(copy, "orders") == [b"1", b"2", b"3"]
     with kafkalite.connect(copy) as store:
         assert "users" not in store.topics()
@@ -35,7 +37,8 @@ def test_topics_are_renamed_and_settings_follow_on_request(shop: Path, tmp_path:
         for flags, retention_ms in (([], 10**12), (["--sync-settings"], -1)):
             assert CliRunner().invoke(cli, [*command, *flags]).exit_code == 0
             assert people.settings["retention_ms"] == retention_ms
-    assert (values(copy, "a.orders"), values(copy, "people")) == ([b"1", b"2", b"3"], [b"alice"])
+    assert values(copy, "a.orders") == [b"1", b"2", b"3"]
+    assert values(copy, "people") == [b"alice"]
     for rename in ("orders", "orders=", "users=other"):
         assert CliRunner().invoke(cli, [*command, "--rename", rename]).exit_code == 2
 

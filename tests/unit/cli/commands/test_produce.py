@@ -25,7 +25,8 @@ def test_lines_of_standard_input_become_values(run: Run, layout_path: Path) -> N
     result = run(
         "produce", "-s", layout_path, "orders", "--create", input=b"a\n\n\xff\r" + os.linesep.encode() + b"last"
     )
-    assert (result.exit_code, result.stdout) == (0, "")
+    assert result.exit_code == 0
+    assert result.stdout == ""
     assert result.stderr.startswith("4 records (7 B) to orders in ")
     assert sent(layout_path) == [(None, b"a"), (None, b""), (None, b"\xff\r"), (None, b"last")]
 
@@ -34,7 +35,8 @@ def test_files_are_sent_in_order_and_a_dash_is_standard_input(run: Run, path: Pa
     (tmp_path / "one").write_bytes(b"1\n2\n")
     (tmp_path / "two").write_bytes(b"4\n")
     result = run("produce", "-s", path, "t", "--create", "-q", tmp_path / "one", "-", tmp_path / "two", input="3\n")
-    assert (result.exit_code, result.output) == (0, "")
+    assert result.exit_code == 0
+    assert result.output == ""
     assert [value for _, value in sent(path, "t")] == [b"1", b"2", b"3", b"4"]
 
 
@@ -71,7 +73,8 @@ def test_headers_partition_and_timestamp(run: Run, path: Path) -> None:
     run("produce", "-s", path, "t", "-p", 1, "-H", "a=1", "-H", "b", "-f", "%d %h %v", input="77 c=3 x\n")
     with kafkalite.connect(path) as store:
         (record,) = store.topic("t").read()
-    assert (record.partition, record.timestamp_ms) == (1, 77)
+    assert record.partition == 1
+    assert record.timestamp_ms == 77
     assert record.headers == (("a", b"1"), ("b", None), ("c", b"3"))
 
 
@@ -162,7 +165,8 @@ def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, nam
         parquet.write_table(pa.Table.from_pylist(ROWS), file)
     source = ["--table", "csv"] if name == "-" else [file]
     result = run("produce", orders, "t", "--create", *source, "--key-column=zip", "--timestamp-column=at", input=CSV)
-    assert (result.exit_code, result.stderr[:10]) == (0, "3 rows of ")
+    assert result.exit_code == 0
+    assert result.stderr[:10] == "3 rows of "
     with kafkalite.connect(orders) as store:
         records = list(store.topic("t", value=kafkalite.JSON).read())
     assert [record.value for record in records] == ROWS
@@ -187,7 +191,8 @@ def test_an_invalid_table_sends_nothing(
 ) -> None:
     (tmp_path / "a.csv").write_bytes(content)
     result = run("produce", orders, "orders", tmp_path / "a.csv", *options)
-    assert (result.exit_code, len(sent(orders))) == (status, 5)
+    assert result.exit_code == status
+    assert len(sent(orders)) == 5
     assert text in result.stderr
 
 

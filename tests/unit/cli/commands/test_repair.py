@@ -19,7 +19,8 @@ def damaged(orders: Path) -> Path:
 def test_a_healthy_store_is_unchanged(run: Run, orders: Path) -> None:
     before = orders.read_bytes()
     result = run("repair", orders)
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert "no damage: nothing was changed" in result.stdout
     assert json.loads(run("repair", orders, "--json").stdout)["outcome"] == "healthy"
     assert orders.read_bytes() == before
@@ -40,10 +41,13 @@ def test_a_dry_run_says_what_would_be_lost_and_changes_nothing(run: Run, orders:
 def test_a_repair_keeps_the_original_and_lists_what_is_lost(run: Run, orders: Path) -> None:
     before = damaged(orders).read_bytes()
     result = run("repair", orders, "--json")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     report = json.loads(result.stdout)
     kept = orders.with_name("shop.klite.damaged-1")
-    assert (report["outcome"], report["dry_run"], report["kept"]) == ("journal", False, str(kept))
+    assert report["outcome"] == "journal"
+    assert report["dry_run"] is False
+    assert report["kept"] == str(kept)
     assert report["lost"] == [{"topic": "orders", "partition": 0, "log": 16, "first_offset": 0, "last_offset": 2}]
     assert report["damages"][0]["size"] == report["damaged_bytes"]
     assert kept.read_bytes() == before
@@ -67,5 +71,6 @@ def test_logs_without_a_topic_become_recovered_topics(run: Run, orders: Path) ->
 def test_a_store_in_use_is_a_one_line_error(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders):
         result = run("repair", orders)
-    assert (result.exit_code, result.stdout) == (1, "")
+    assert result.exit_code == 1
+    assert result.stdout == ""
     assert "is open in this process: close it there" in result.stderr

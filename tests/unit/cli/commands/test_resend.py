@@ -42,7 +42,8 @@ def test_each_dead_letter_is_sent_again_once(run: Run, failed: Path) -> None:
     assert after.count((None, b"b", ())) == 2
     assert after.count((None, b"e", ())) == 2
     again = run("resend", failed, "failed")
-    assert (again.exit_code, again.stdout) == (0, "")
+    assert again.exit_code == 0
+    assert again.stdout == ""
     assert "no new dead letters" in again.stderr
     assert last(failed) == after
 
@@ -133,7 +134,9 @@ def test_a_dry_run_changes_nothing(run: Run, path: Path) -> None:
     result = run("resend", path, "failed", "--key", "b", "--dry-run")
     assert " ".join(result.stdout.splitlines()[1].split()) == "0 1 orders g b b orders g Bug failed with Bug: no"
     with kafkalite.connect(path) as store:
-        assert (store.admin.groups(), store.topics(), last(path)) == ([], ["failed", "orders"], [])
+        assert store.admin.groups() == []
+        assert store.topics() == ["failed", "orders"]
+        assert last(path) == []
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])

@@ -39,7 +39,8 @@ def test_bad_arguments(run: Run, orders: Path, tmp_path: Path) -> None:
         (["restore", url, tmp_path / "new", "--until", "noon"], 2, "not a time"),
     ]:
         result = run(*arguments)
-        assert (result.exit_code, text in result.stderr) == (status, True), result.stderr
+        assert result.exit_code == status, result.stderr
+        assert text in result.stderr, result.stderr
 
 
 def test_the_settings_of_a_file_do_not_prevent_a_backup_to_a_path(run: Run, orders: Path, tmp_path: Path) -> None:

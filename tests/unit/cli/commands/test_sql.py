@@ -24,7 +24,8 @@ def shop(path: Path) -> Path:
 
 def test_it_prints_a_table(run: Run, shop: Path) -> None:
     result = run("sql", shop, "SELECT item, amount, _timestamp, _headers FROM orders")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert result.stdout.splitlines() == [
         "item      amount  _timestamp                 _headers",
         'tea         1500  1970-01-01 00:00:00+00:00  {"a": "1"}',
@@ -49,7 +50,8 @@ def test_it_prints_rows_as_they_come(run: Run, shop: Path) -> None:
 
 def test_an_error_is_one_line(run: Run, shop: Path) -> None:
     result = run("sql", shop, "SELECT * FROM ordrs")
-    assert (result.exit_code, result.stdout) == (1, "")
+    assert result.exit_code == 1
+    assert result.stdout == ""
     assert "ordrs does not exist" in result.stderr
     assert result.stderr.count("\n") == 1
     assert run("sql", shop, "SELECT 1", "--csv", "--json").exit_code == 2
@@ -58,13 +60,16 @@ def test_an_error_is_one_line(run: Run, shop: Path) -> None:
 def test_queries_come_from_standard_input(run: Run, shop: Path) -> None:
     """A `;` ends a query, except in a string; the last one needs none."""
     result = run("sql", shop, "--csv", input="SELECT ';' AS a,\n  2 AS b;\n\nSHOW TABLES; SELECT 3 AS c")
-    assert (result.exit_code, result.stdout, result.stderr) == (0, "a,b\n;,2\nname\norders\nc\n3\n", "")
+    assert result.exit_code == 0
+    assert result.stdout == "a,b\n;,2\nname\norders\nc\n3\n"
+    assert result.stderr == ""
     assert run("sql", shop, input="-- one;\nSELECT 1 AS a; /* ; */ ;\n-- two\n").stdout == "a\n1\n"
 
 
 def test_the_first_wrong_query_of_a_script_ends_it(run: Run, shop: Path) -> None:
     result = run("sql", shop, input="SELECT 1 AS a;\nSELECT * FROM ordrs;\nSELECT 2 AS b;")
-    assert (result.exit_code, result.stdout) == (1, "a\n1\n")
+    assert result.exit_code == 1
+    assert result.stdout == "a\n1\n"
     assert "ordrs does not exist" in result.stderr
 
 
@@ -112,7 +117,9 @@ def test_the_first_keyword_determines_whether_a_statement_writes(run: Run, shop:
 def test_output_and_copy_export_the_result(run: Run, shop: Path, tmp_path: Path) -> None:
     query = "SELECT item, amount FROM orders WHERE item <> ')'"
     result = run("sql", shop, query, "--output", tmp_path / "a.parquet")
-    assert (result.exit_code, result.stdout, result.stderr) == (0, "", f"wrote 2 rows to {tmp_path / 'a.parquet'}\n")
+    assert result.exit_code == 0
+    assert result.stdout == ""
+    assert result.stderr == f"wrote 2 rows to {tmp_path / 'a.parquet'}\n"
     script = f"""
         copy ({query}) to '{tmp_path}/it''s.csv' (HEADER, DELIMITER ',');
         COPY orders TO '{tmp_path}/all' WITH (FORMAT 'parquet');
@@ -144,7 +151,8 @@ def test_an_invalid_export_writes_nothing(
     def check(case: tuple[list[str], int, str]) -> None:
         arguments, status, message = case
         result = run("sql", shop, *arguments, env={"COLUMNS": "200"})
-        assert (result.exit_code, list(Path().iterdir())) == (status, [])
+        assert result.exit_code == status
+        assert list(Path().iterdir()) == []
         assert message in result.stderr
 
     cases = [

@@ -21,9 +21,12 @@ def shop(path: Path) -> Path:
 
 
 def test_a_declaration_creates_the_store_and_prints_a_sentence(run: Run, path: Path) -> None:
-    assert (run("sql", path, LARGE).exit_code, path.exists()) == (1, False)
+    assert run("sql", path, LARGE).exit_code == 1
+    assert path.exists() is False
     result = run("sql", path, input="-- first\ncreate stream orders (id BIGINT);")
-    assert (result.exit_code, result.stdout.count("\n"), path.exists()) == (0, 1, True)
+    assert result.exit_code == 0
+    assert result.stdout.count("\n") == 1
+    assert path.exists() is True
     assert "orders" in result.stdout
 
 
@@ -40,7 +43,9 @@ def test_a_failed_query_is_exit_status_1(run: Run, shop: Path) -> None:
     create = "CREATE STREAM numbers AS SELECT item::INTEGER AS n FROM orders EMIT CHANGES"
     assert run("sql", shop, create).exit_code == 0
     result = run("sql", shop, "--run", "--once")
-    assert (result.exit_code, "numbers" in result.stdout, "tea" in result.stderr) == (1, True, True)
+    assert result.exit_code == 1
+    assert "numbers" in result.stdout
+    assert "tea" in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,9 @@ def test_list_and_show(run: Run, path: Path, ids: dict[str, str]) -> None:
     assert {options: listed(run, path, options) for options in expected} == expected
     assert "FAILED      jobs.bad  OSError: \\x1b[2J\n" in run("tasks", "list", path).stdout
     shown = run("tasks", "show", path, ids["bad"]).stdout
-    assert ("in throw" in shown, '{"it":"bad"}' in shown, "\x1b" in shown) == (True, True, False)
+    assert "in throw" in shown
+    assert '{"it":"bad"}' in shown
+    assert ("\x1b" in shown) is False
     assert json.loads(run("tasks", "show", path, ids["good"], "--json").stdout)["return_value"] == "true"
     assert "there is no task 'a'" in run("tasks", "show", path, "a").stderr
 

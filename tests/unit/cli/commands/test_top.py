@@ -45,6 +45,8 @@ def test_rates_are_those_of_all_processes(
     assert [(row["topic"], row["records"], row["records_per_s"]) for row in view["topics"]] == [
         ("orders", 15, 10), ("new", 1, 1),
     ]  # fmt: skip
-    assert (view["records_per_s"], view["removed_per_s"], view["cleaning"]) == (11, 0, False)
+    assert view["records_per_s"] == 11
+    assert view["removed_per_s"] == 0
+    assert view["cleaning"] is False
     assert view["commits_per_s"] >= 3
     assert view["flush_ms"] > 0

@@ -16,7 +16,9 @@ from tests.unit.cli.conftest import Run
 def test_create_makes_store_and_topics(run: Run, layout_path: Path) -> None:
     result = run("topic", "create", "-s", layout_path, "a", "b", "-p", 3, "--durability", "interval",
                  "-c", "retention.ms=7", "-c", "max_message_bytes=500")  # fmt: skip
-    assert (result.exit_code, result.stdout, result.stderr) == (0, "a: created\nb: created\n", "")
+    assert result.exit_code == 0
+    assert result.stdout == "a: created\nb: created\n"
+    assert result.stderr == ""
     with kafkalite.connect(layout_path, create=False) as store:
         assert store.settings["durability"] == "interval"
         assert [store.topic(name).partition_count for name in store.topics()] == [3, 3]
@@ -35,7 +37,8 @@ def test_create_continues_after_a_failure_and_fails_at_the_end(run: Run, orders:
 
 def test_create_if_not_exists_leaves_what_is_there(run: Run, orders: Path) -> None:
     result = run("topic", "create", "-s", orders, "orders", "-p", 9, "--if-not-exists")
-    assert (result.exit_code, result.stdout) == (0, "orders: exists\n")
+    assert result.exit_code == 0
+    assert result.stdout == "orders: exists\n"
     with kafkalite.connect(orders) as store:
         assert store.topic("orders").partition_count == 2
 
@@ -92,10 +95,12 @@ def test_describe_continues_after_a_missing_topic(run: Run, orders: Path) -> Non
 
 def test_alter_changes_settings_under_either_name(run: Run, orders: Path) -> None:
     result = run("topic", "alter", "-s", orders, "orders", "-c", "retention.ms=5", "-c", "compression_type=zstd")
-    assert (result.exit_code, result.stdout) == (0, "orders: altered\n")
+    assert result.exit_code == 0
+    assert result.stdout == "orders: altered\n"
     with kafkalite.connect(orders) as store:
         settings = store.topic("orders").settings
-        assert (settings["retention_ms"], settings["compression_type"]) == (5, "zstd")
+        assert settings["retention_ms"] == 5
+        assert settings["compression_type"] == "zstd"
 
 
 def test_alter_adds_partitions_and_takes_none_away(run: Run, orders: Path) -> None:
@@ -103,13 +108,16 @@ def test_alter_adds_partitions_and_takes_none_away(run: Run, orders: Path) -> No
     assert json.loads(result.stdout) == {"topic": "orders", "result": "altered"}
     for count in (5, 1):
         result = run("topic", "alter", "-s", orders, "orders", "-p", count)
-        assert (result.exit_code, result.stdout) == (1, "")
+        assert result.exit_code == 1
+        assert result.stdout == ""
         assert result.stderr.startswith("kafkalite: topic 'orders' has 5 partitions, and partitions can only be added")
         assert result.stderr.endswith(f"not {count}\n")
     assert run("topic", "alter", "-s", orders, "orders", "-p", 0).exit_code == 2
     with kafkalite.connect(orders) as store:
         topic = store.topic("orders")
-        assert (topic.partition_count, topic.settings["retention_ms"], len(list(topic.read()))) == (5, 5, 5)
+        assert topic.partition_count == 5
+        assert topic.settings["retention_ms"] == 5
+        assert len(list(topic.read())) == 5
 
 
 def test_alter_refuses_missing_and_unknown_settings(run: Run, orders: Path) -> None:
@@ -144,11 +152,13 @@ def test_delete_with_yes_does_not_prompt(run: Run, orders: Path, monkeypatch: py
 
 def test_trim_deletes_the_oldest_records(run: Run, orders: Path) -> None:
     result = run("topic", "trim", orders, "orders", "--before", "-1", "--yes")
-    assert (result.exit_code, result.stdout) == (0, "orders: 3 records deleted\n")
+    assert result.exit_code == 0
+    assert result.stdout == "orders: 3 records deleted\n"
     with kafkalite.connect(orders) as store:
         assert store.topic("orders").beginning_offsets() == {0: 2, 1: 1}
     result = run("topic", "trim", orders, "orders", "--before", "latest", "-p", "0", "--json")
-    assert (result.exit_code, json.loads(result.stdout)["result"]) == (0, "1 record deleted")
+    assert result.exit_code == 0
+    assert json.loads(result.stdout)["result"] == "1 record deleted"
     assert run("topic", "trim", orders, "orders", "--before", "1", "-p", "7").exit_code == 1
 
 
@@ -175,7 +185,8 @@ def test_scheduled_records_are_produced_listed_and_consumed(run: Run, orders: Pa
     assert run("topic", "cancel", orders, "mails", schedule_id).stdout == f"{schedule_id}: canceled\n"
     for refused, reason in (schedule_id, "is not scheduled"), ("7", "is not valid"):
         result = run("topic", "cancel", orders, "mails", refused)
-        assert (result.exit_code, reason in result.stderr) == (1, True)
+        assert result.exit_code == 1
+        assert reason in result.stderr
     assert run("consume", orders, "mails").stdout == ""
     manual_clock.advance(300)
     assert run("consume", orders, "mails").stdout == "one\ntwo \x1b\n"

@@ -13,7 +13,8 @@ def test_a_password_comes_from_standard_input_or_the_environment(
     run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     result = run("user", "add", orders, "alice", input="from a file\n")
-    assert (result.exit_code, result.output) == (0, "user alice added\n")
+    assert result.exit_code == 0
+    assert result.output == "user alice added\n"
     assert password_is(orders, "alice", "from a file")
     monkeypatch.setenv("KAFKALITE_PASSWORD", "from there")
     assert run("user", "add", orders, "alice").output == "user alice has a new password\n"

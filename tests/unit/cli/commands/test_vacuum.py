@@ -15,7 +15,8 @@ def test_the_length_before_and_after_is_printed(tmp_path: Path) -> None:
         store.topic("t").append(b"1")
     before = path.stat().st_size
     result = CliRunner().invoke(cli, ["vacuum", str(path), "--json"])
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert result.exit_code == 0
+    assert result.stderr == ""
     assert json.loads(result.stdout) == {"bytes_before": before, "bytes_after": path.stat().st_size, "problems": []}
     assert "before" in CliRunner().invoke(cli, ["vacuum", str(path)]).stdout
     with kafkalite.connect(path) as store:

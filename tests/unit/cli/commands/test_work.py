@@ -16,7 +16,8 @@ __all__ = ["directory"]  # fixtures
 def test_unknown_share_group_setting_is_reported(run: Run, directory: Path, orders: Path) -> None:
     settings = ("--share", "-c", "auto.offset.reset=latest", "--path", directory)
     done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "orders", *settings)
-    assert (done.exit_code, "cannot be used with --share" in " ".join(done.stderr.split())) == (2, True)
+    assert done.exit_code == 2
+    assert "cannot be used with --share" in " ".join(done.stderr.split())
 
 
 @pytest.mark.parametrize(
@@ -35,12 +36,14 @@ def test_missing_handler_is_reported(
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.delitem(sys.modules, "handlers", raising=False)
     done = run("work", "-s", orders, handler, "-g", "g", "-t", "orders", "--path", directory)
-    assert (done.exit_code, why in " ".join(done.stderr.split())) == (status, True), done.stderr
+    assert done.exit_code == status, done.stderr
+    assert why in " ".join(done.stderr.split()), done.stderr
 
 
 def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders: Path) -> None:
     done = run("work", "-s", orders, "handlers:handle", "-g", "g", "-t", "order", "--burst", "--path", directory)
-    assert (done.exit_code, "did you mean 'orders'?" in done.stderr) == (1, True)
+    assert done.exit_code == 1
+    assert "did you mean 'orders'?" in done.stderr
 
 
 @pytest.mark.parametrize(

@@ -79,13 +79,16 @@ def test_errors_and_ctrl_c_keep_the_shell(type_in: Type) -> None:
 def test_the_history_is_saved_in_a_private_file(type_in: Type, tmp_path: Path) -> None:
     type_in("SELECT\r6 * 7;\r")
     path = tmp_path / "state" / "kafkalite" / "sql_history"
-    assert ("+SELECT\n+6 * 7;\n" in path.read_text(), path.stat().st_mode & 0o777) == (True, 0o600)
+    assert "+SELECT\n+6 * 7;\n" in path.read_text()
+    assert path.stat().st_mode & 0o777 == 0o600
 
 
 def test_the_shell_works_without_a_history_file(type_in: Type, tmp_path: Path) -> None:
     (tmp_path / "state").touch()
     shown = type_in("SELECT 6 * 7;\r.quit\rSELECT 'too late';\r")
-    assert ("history will not be saved" in shown, "42" in shown, "too late" in shown) == (True, True, False)
+    assert "history will not be saved" in shown
+    assert "42" in shown
+    assert ("too late" in shown) is False
 
 
 @pytest.mark.slow

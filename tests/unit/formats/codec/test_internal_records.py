@@ -346,7 +346,8 @@ def test_the_offset_of_a_commit_is_read_as_the_schema_reads_it(seed: int) -> Non
 
 
 def test_the_offset_of_a_commit_of_another_version() -> None:
-    commits, key = OffsetCommits(GROUP), OFFSET.key()
+    commits = OffsetCommits(GROUP)
+    key = OFFSET.key()
     assert commits.offset(key, OFFSET.value(0)) == (OFFSET.offset, NO_TOPIC_ID)
     assert commits.offset(key, b"\0\x05" + OFFSET.value()[2:]) is None
 

@@ -35,7 +35,8 @@ MIB = 1024 * 1024
 
 def expected(given_columns: dict[str, Any], base_offset: int) -> list[list[Any]]:
     """The columns that must come out, by the plainest reading of the format."""
-    values, base = given_columns["values"], given_columns["base_timestamp"]
+    values = given_columns["values"]
+    base = given_columns["base_timestamp"]
     count = len(values)
     deltas = given_columns["timestamp_deltas"] or [0] * count
     times = [base + delta for delta in deltas]
@@ -68,7 +69,8 @@ def test_native_and_v2_give_the_same_view_of_the_same_records(given_columns: dic
     assert lists(in_native[1]) == lists(in_v2[1])
     differing = {"magic": 0, "checksum": 0, "batch_length": 0}
     assert in_native[0]._replace(**differing) == in_v2[0]._replace(**differing)
-    assert (in_native[0].magic, in_v2[0].magic) == (MAGIC_NATIVE, MAGIC_V2)
+    assert in_native[0].magic == MAGIC_NATIVE
+    assert in_v2[0].magic == MAGIC_V2
 
 
 @both
@@ -99,7 +101,8 @@ def test_columns_are_immutable_bytes_also_from_a_view(payload: ModuleType) -> No
     raw = bytearray(whole(payload.encode([b"value"], keys=[b"key"], base_timestamp=0)))
     read = batch.decode(memoryview(raw))[1]
     raw[:] = bytes(len(raw))
-    assert (read.values[0], read.keys[0]) == (b"value", b"key")
+    assert read.values[0] == b"value"
+    assert read.keys[0] == b"key"
 
 
 # Hostile bytes

@@ -32,8 +32,11 @@ def test_control_batch_has_the_producer_id_and_no_sequence() -> None:
     envelope = verify(sealed.prefix(9, 0) + sealed.fields + sealed.payload)
     assert envelope.is_control
     assert envelope.is_transactional
-    assert (envelope.producer_id, envelope.producer_epoch, envelope.base_sequence) == (7, 2, -1)
-    assert (envelope.count, envelope.max_timestamp) == (1, 99)
+    assert envelope.producer_id == 7
+    assert envelope.producer_epoch == 2
+    assert envelope.base_sequence == -1
+    assert envelope.count == 1
+    assert envelope.max_timestamp == 99
 
 
 def test_the_bytes_are_kafkas() -> None:
@@ -41,7 +44,8 @@ def test_the_bytes_are_kafkas() -> None:
 
 
 def test_fields_of_a_later_version_are_skipped() -> None:
-    key, value = bytes.fromhex("0001 0000 ffff"), bytes.fromhex("0002 00000005 abcd")
+    key = bytes.fromhex("0001 0000 ffff")
+    value = bytes.fromhex("0002 00000005 abcd")
     assert marker_of(batch_of(key, value)) == Marker(ABORT, 5)
 
 

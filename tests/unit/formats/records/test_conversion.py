@@ -16,11 +16,13 @@ pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 def test_converted_batch_has_the_same_records(given_columns: dict[str, object]) -> None:
     raw = whole(native.encode(**given_columns, producer_id=5, producer_epoch=1, base_sequence=9), 100, 3)  # type: ignore[arg-type]
     converted = to_v2(memoryview(raw))
-    before, after = verify(raw), verify(converted)
+    before = verify(raw)
+    after = verify(converted)
     assert lists(batch.decode(converted)[1]) == lists(batch.decode(raw)[1])
     differing = {"magic": 0, "checksum": 0, "batch_length": 0, "attributes": 0}
     assert after._replace(**differing) == before._replace(**differing)
-    assert (after.magic, after.attributes) == (MAGIC_V2, before.attributes & ~7)
+    assert after.magic == MAGIC_V2
+    assert after.attributes == before.attributes & ~7
 
 
 def test_a_marker_stays_a_marker() -> None:
@@ -39,7 +41,8 @@ def test_a_batch_of_a_client_is_not_touched() -> None:
 def test_recent_conversions_are_cached() -> None:
     raw = whole(native.encode([bytes(100)], base_timestamp=0))
     kept = ConvertedBatches(max_bytes=2 * len(to_v2(raw)))
-    first, second = kept.get(1, raw), kept.get(2, raw)
+    first = kept.get(1, raw)
+    second = kept.get(2, raw)
     assert kept.get(1, raw) is first
     kept.get(3, raw)  # takes the place of the one that was not asked for longest
     assert kept.get(1, raw) is first

@@ -70,9 +70,13 @@ def test_the_bits_of_the_attributes() -> None:
     )
     envelope = parse(whole(sealed))
     assert envelope.codec == compression.ZSTD
-    assert (envelope.is_control, envelope.is_transactional, envelope.is_log_append_time) == (True, True, True)
+    assert envelope.is_control is True
+    assert envelope.is_transactional is True
+    assert envelope.is_log_append_time is True
     plain = parse(whole(seal(b"", count=1, base_timestamp=0, max_timestamp=0)))
-    assert (plain.is_control, plain.is_transactional, plain.is_log_append_time) == (False, False, False)
+    assert plain.is_control is False
+    assert plain.is_transactional is False
+    assert plain.is_log_append_time is False
     assert plain.codec == compression.NONE
 
 
@@ -99,7 +103,8 @@ def test_base_offset_and_leader_epoch_do_not_affect_the_checksum(payload: Module
     sealed = payload.encode([b"value"], base_timestamp=1_000)
     for base_offset, leader_epoch in [(0, -1), (7, 0), (2**63 - 1, 2**31 - 1)]:
         envelope = verify(whole(sealed, base_offset, leader_epoch))
-        assert (envelope.base_offset, envelope.leader_epoch) == (base_offset, leader_epoch)
+        assert envelope.base_offset == base_offset
+        assert envelope.leader_epoch == leader_epoch
 
 
 @needs_crc32c

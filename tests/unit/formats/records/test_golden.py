@@ -258,6 +258,7 @@ def test_a_kept_compressed_payload_is_sealed_to_the_same_header() -> None:
 
 
 def test_golden_batches_of_both_payloads_with_the_same_records_read_alike() -> None:
-    native_nulls, v2_nulls = batch.decode(_bytes("native_nulls")), batch.decode(_bytes("v2_nulls"))
+    native_nulls = batch.decode(_bytes("native_nulls"))
+    v2_nulls = batch.decode(_bytes("v2_nulls"))
     assert v2_nulls[0].magic == MAGIC_V2
     assert [list(column) for column in native_nulls[1]] == [list(column) for column in v2_nulls[1]]

@@ -71,7 +71,8 @@ def test_the_example_of_the_docstring() -> None:
 def test_null_and_empty_differ() -> None:
     assert read("0c 00 00 00 01 01 00").values == [None]
     columns = read("0c 00 00 00 00 00 00")
-    assert (columns.keys, columns.values) == ([b""], [b""])
+    assert columns.keys == [b""]
+    assert columns.values == [b""]
 
 
 def test_the_undefined_attributes_of_a_record_are_ignored() -> None:

@@ -63,7 +63,8 @@ def test_a_forged_payload_is_damage_and_takes_little_memory(value: bytes) -> Non
     ("count", "each"), [(LIMIT, 0), (LIMIT + 1, 0), (LIMIT // 2, 1), (1, LIMIT - 1), (1, 2 * LIMIT)]
 )
 def test_whatever_a_producer_writes_is_readable(count: int, each: int) -> None:
-    headers, numbers = [(("", b""),) * each] * count, list(range(count))
+    headers = [(("", b""),) * each] * count
+    numbers = list(range(count))
     fields: Any = {"keys": [b""] * count, "timestamp_deltas": numbers, "offset_deltas": numbers, "headers": headers}
     sealed = native.encode([b""] * count, base_timestamp=1, codec=ZSTD, **fields)
     assert bool(envelope.codec_of(sealed)) == (count * (1 + each) <= LIMIT)

@@ -83,7 +83,8 @@ def test_a_full_cache_is_emptied_and_answers_stay_the_same(monkeypatch: pytest.M
 
 def test_a_key_too_long_to_keep_is_hashed_each_time() -> None:
     partitions = KeyPartitions(7)
-    longest, longer = bytes(partitioner.MAX_CACHED_KEY_SIZE), bytes(partitioner.MAX_CACHED_KEY_SIZE + 1)
+    longest = bytes(partitioner.MAX_CACHED_KEY_SIZE)
+    longer = bytes(partitioner.MAX_CACHED_KEY_SIZE + 1)
     assert partitions[longest] == (murmur2(longest) & 0x7FFFFFFF) % 7
     assert partitions[longer] == (murmur2(longer) & 0x7FFFFFFF) % 7
     assert list(partitions) == [longest]

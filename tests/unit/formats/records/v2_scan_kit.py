@@ -31,7 +31,8 @@ def generated(chance: random.Random) -> tuple[bytes, int]:
             part[:at] + chance.choice([b"", *ODD_BYTES, *LONG_VARINTS]) + part[at + chance.choice([0, 1, 1, 2, 999]) :]
         )
 
-    records, count = [], chance.choice([1, 1, 2, 3, 70])
+    records = []
+    count = chance.choice([1, 1, 2, 3, 70])
     for offset in range(count):
         headers = tuple((chance.choice(["", "h", "é€😀"]), data()) for _ in range(chance.choice([0, 0, 1, 3])))
         delta = chance.choice([0, 1, -1, 70, -9000, 2**40] + [2**61, 2**63 - 1, -(2**63)] * (count == 1))

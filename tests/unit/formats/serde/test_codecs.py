@@ -180,7 +180,8 @@ def test_invalid_record_fails_alone_on_every_write_path(open_store, monkeypatch)
         refuses(tx.send_many, topic, [TEA, BAD], words=r"^values\[1\]: ")
         tx.send(topic, TEA, key=ID)
     assert [record.value for record in topic.read()] == [TEA] * 4
-    assert (topic.get(ID).key, topic.get(ID).offset) == (ID, 3)
+    assert topic.get(ID).key == ID
+    assert topic.get(ID).offset == 3
     store.topic("t", value=m.Item | None, validate=False).append(BAD)
     with pytest.raises(DeserializationError, match=r"\$.name"):
         next(topic.read(start=4))

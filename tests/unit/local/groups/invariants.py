@@ -21,7 +21,8 @@ def violations(group: GroupStateMachine) -> list[str]:
 
 def _problems(group: GroupStateMachine, member: ConsumerGroupMember) -> Iterable[str]:
     """Yield the inconsistencies between a member's state and its partitions."""
-    name, target = member.member_id, group.target.get(member.member_id)
+    name = member.member_id
+    target = group.target.get(member.member_id)
     if member.epoch > group.target_epoch or not member.previous_epoch <= max(member.epoch, group.target_epoch):
         yield f"{name}: epoch {member.epoch} beyond the target's, {group.target_epoch}"
     if member.assigned & member.revoking:

@@ -257,7 +257,8 @@ class World:
             for client in self.clients.values():
                 client.in_hand -= gone
             for member in self.group.members.values():
-                member.assigned, member.revoking = member.assigned - gone, member.revoking - gone
+                member.assigned = member.assigned - gone
+                member.revoking = member.revoking - gone
                 if member.state is MemberState.UNREVOKED_PARTITIONS and not member.revoking:
                     member.state = MemberState.STABLE
             self.group.target = {name: target - gone for name, target in self.group.target.items()}
@@ -292,7 +293,8 @@ class World:
 
     def step(self, event: Event) -> list[Effect]:
         before = {name: replace(member) for name, member in self.group.members.items()}
-        described, effects = description(self.group), list[Effect]()
+        described = description(self.group)
+        effects = list[Effect]()
         is_first = not self.group._has_reconciled
         self.story.append(f"{self.now_ms} {event}")
         try:
@@ -322,7 +324,8 @@ class World:
 
     def in_hand_problems(self) -> list[str]:
         """A client's hand holds what the group says, and no two hold the same. A fenced one has not heard yet."""
-        problems, holders = [], dict[int, str]()
+        problems = []
+        holders = dict[int, str]()
         for name, client in self.clients.items():
             if name not in self.group.members:
                 continue
@@ -337,7 +340,8 @@ class World:
 
     def leaving_problems(self, event: Event, before: ConsumerGroupMember, after: ConsumerGroupMember) -> list[str]:
         """What stays in the target never leaves; what is to be given up leaves by the member's own word."""
-        name, existing = after.member_id, self.existing()
+        name = after.member_id
+        existing = self.existing()
         target = self.group.target.get(name, NONE)
         problems = [
             f"{name} lost {log_id}, which is its target" for log_id in (before.assigned - after.assigned) & target

@@ -23,7 +23,9 @@ class ForgetsToRevoke(GroupStateMachine):
     def _reconcile(self, member: ConsumerGroupMember, owners: dict[int, str], now_ms: int) -> bool:
         did = super()._reconcile(member, owners, now_ms)
         if member.revoking:
-            member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
+            member.revoking = NONE
+            member.state = MemberState.STABLE
+            member.deadline_ms = None
         return did
 
 

@@ -23,7 +23,8 @@ from kafkalite.local.groups.admin import describe_group
 from kafkalite.local.share_groups.admin import topic_ids
 from kafkalite.storage.index.index import MEMBERS
 
-ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)
+ZERO = TopicPartition("t", 0)
+ONE = TopicPartition("t", 1)
 
 
 @pytest.fixture
@@ -43,7 +44,8 @@ def test_partition_without_an_offset_has_no_lag(store: kafkalite.Store) -> None:
         (1, 2, 1),
         (None, 1, None),
     ]
-    assert (info.lag, store.admin.groups("g")) == (1, [info])
+    assert info.lag == 1
+    assert store.admin.groups("g") == [info]
 
 
 def test_the_marker_of_a_transaction_is_no_lag(store: kafkalite.Store) -> None:
@@ -99,13 +101,17 @@ def test_members_and_their_partitions_are_shown_until_they_leave(store: kafkalit
         next(group.records(until="end"))
         info = describe_group(engine_of(store), "g")
         (member,) = info.members
-        assert (info.state, member.client_id, member.partitions) == ("Stable", "desk", (ZERO, ONE))
+        assert info.state == "Stable"
+        assert member.client_id == "desk"
+        assert member.partitions == (ZERO, ONE)
         assert {partition.owner for partition in info.partitions} == {member.member_id}
         for refused in (lambda: store.admin.alter_offsets("g", {ZERO: 0}), lambda: store.admin.delete_group("g")):
             with pytest.raises(GroupNotEmptyError, match=member.member_id):
                 refused()
     info = describe_group(engine_of(store), "g")
-    assert (info.state, info.members, {partition.owner for partition in info.partitions}) == ("Empty", (), {None})
+    assert info.state == "Empty"
+    assert info.members == ()
+    assert {partition.owner for partition in info.partitions} == {None}
 
 
 def test_changes_of_several_offsets_are_one_commit_or_none(store: kafkalite.Store) -> None:
@@ -134,10 +140,14 @@ def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) ->
         group.commit()
         assert progress(store) == [(1, 1, 1), (0, 1, 1)]
         consumers, queue = store.admin.groups()
-        assert (consumers.type, queue.type, queue.state, queue.lag) == ("Consumer", "Share", "Stable", 2)
+        assert consumers.type == "Consumer"
+        assert queue.type == "Share"
+        assert queue.state == "Stable"
+        assert queue.lag == 2
         assert [member.partitions for member in queue.members] == [(ZERO, ONE)]
     assert progress(store) == [(1, 0, 1), (0, 0, 1)]
-    assert (describe_group(engine_of(store), "g").state, describe_group(engine_of(store), "g").members) == ("Empty", ())
+    assert describe_group(engine_of(store), "g").state == "Empty"
+    assert describe_group(engine_of(store), "g").members == ()
 
 
 def test_member_of_a_share_group_whose_process_died_does_not_count(store: kafkalite.Store) -> None:

@@ -84,7 +84,8 @@ def rebalance(world: World) -> World:
     there = [name for name in (0, 1) if world.members[name].is_there]
     world = replace(world, epoch=world.epoch + 1)
     for partition in PARTITIONS:
-        owner, target = world.owners[partition], there[partition % len(there)] if there else -1
+        owner = world.owners[partition]
+        target = there[partition % len(there)] if there else -1
         if owner == target:
             continue
         if owner >= 0 and world.members[owner].is_there:
@@ -105,7 +106,8 @@ def remove(world: World, name: int) -> World:
 
 def apply(world: World, name: int) -> World:
     """The member's thread goes along with what it read: it gives up, takes over, and catches up with others."""
-    member, cells = world.members[name], [-1, -1]
+    member = world.members[name]
+    cells = [-1, -1]
     for partition in PARTITIONS:
         if world.owners[partition] == name:
             cells[partition] = max(member.cells[partition], world.committed[partition])
@@ -159,7 +161,8 @@ def own_steps(world: World, name: int) -> Iterator[tuple[str, World]]:
 
 def handed_out(world: World, name: int) -> World:
     member = world.members[name]
-    position, wrong = member.cells[member.in_flight], world.wrong
+    position = member.cells[member.in_flight]
+    wrong = world.wrong
     if position < world.confirmed[member.in_flight]:
         wrong = f"{position} of {member.in_flight} is handed out again, and was confirmed"
     return replace(world.with_member(name, is_out=True), wrong=wrong)
@@ -167,7 +170,8 @@ def handed_out(world: World, name: int) -> World:
 
 def confirmed(world: World, name: int) -> World:
     """The next record of a run goes out without a look at the epoch, until the background thread cuts the run."""
-    member, partition = world.members[name], world.members[name].in_flight
+    member = world.members[name]
+    partition = world.members[name].in_flight
     position = member.cells[partition] + 1
     is_out = position < END
     return replace(

@@ -56,7 +56,9 @@ def test_dead_letter_has_the_raw_bytes_and_the_error(store: Store, spoiled: Topi
     assert [(letter.key, letter.value) for letter in letters[:3]] == [(b"b", b"{"), (b"c", b"{"), (b"e", b"{")]
     told = [{name.removeprefix("_dlq.errors."): text for name, text in letter.headers} for letter in letters]
     assert [error_headers["offset"] for error_headers in told] == [b"1", b"2", b"4", b"5", b"7"]
-    assert (told[0]["topic"], told[0]["partition"], told[0]["group"]) == (b"t", b"0", b"g")
+    assert told[0]["topic"] == b"t"
+    assert told[0]["partition"] == b"0"
+    assert told[0]["group"] == b"g"
     assert (told[0]["message"] or b"").startswith(b"cannot be decoded: b'{' cannot be read as")
 
 
@@ -65,7 +67,8 @@ def test_letter_and_offset_are_one_commit(store: Store, spoiled: Topic[Any, Any]
     with store.consumer_group("g", spoiled, dead_letter="dead", auto_commit_interval_ms=3_600_000) as group:
         records = iter(group)
         assert [next(records).value for _ in range(2)] == [1, 4]
-        assert (next_offset(store), dead.end_offsets()) == (3, {0: 2})
+        assert next_offset(store) == 3
+        assert dead.end_offsets() == {0: 2}
 
 
 def test_letter_that_the_backend_refuses_is_raised_once(

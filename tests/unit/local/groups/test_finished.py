@@ -23,10 +23,12 @@ def test_the_regular_cleaning_frees_a_drained_queue_and_writes_nothing_for_a_wai
         manual_clock.advance(301)
         before = engine_of(store).last_transaction()
         manual_clock.advance(601)
-        assert (engine_of(store).last_transaction(), used(path) > 6_000_000) == (before, True)
+        assert engine_of(store).last_transaction() == before
+        assert used(path) > 6_000_000
         assert len(list(group.records(until="end"))) == 60
     manual_clock.advance(361)
-    assert (jobs.beginning_offsets(), used(path) < 2_000_000) == ({0: 60}, True)
+    assert jobs.beginning_offsets() == {0: 60}
+    assert used(path) < 2_000_000
 
 
 def test_group_ids_that_the_setting_cannot_hold_are_refused(open_store: OpenStore) -> None:

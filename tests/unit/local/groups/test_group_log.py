@@ -64,7 +64,9 @@ def facts(group: GroupStateMachine) -> dict[str, Any]:
 
 def test_unknown_group_loads_as_empty(store: Store) -> None:
     stored = loaded(store)
-    assert (stored.group.epoch, stored.group.members, stored.raw) == (0, {}, {})
+    assert stored.group.epoch == 0
+    assert stored.group.members == {}
+    assert stored.raw == {}
     assert stored.changes() == []
 
 
@@ -105,7 +107,8 @@ def test_a_member_that_left_leaves_nothing_behind(store: Store) -> None:
 
 
 def test_deleted_partitions_have_no_owner(store: Store) -> None:
-    logs, others = filled(store, partitions=2)._state.log_ids, filled(store, name="u")._state.log_ids
+    logs = filled(store, partitions=2)._state.log_ids
+    others = filled(store, name="u")._state.log_ids
     stepped(store, join("a", "t", "u"))
     stepped(store, Install(loaded(store).group.epoch, {"a": frozenset([*logs, *others])}))
     store.delete_topic("t")
@@ -116,7 +119,8 @@ def test_deleted_partitions_have_no_owner(store: Store) -> None:
 
 
 def test_topics_translate_both_ways(store: Store) -> None:
-    topic, other = filled(store, partitions=3)._state, filled(store, name="u")._state
+    topic = filled(store, partitions=3)._state
+    other = filled(store, name="u")._state
 
     def check(snapshot: Snapshot) -> None:
         topics = TopicLookup(snapshot)

@@ -46,7 +46,9 @@ def test_a_member_that_subscribed_first_takes_the_partitions_that_a_producer_ask
 
 
 def test_new_partitions_are_assigned_without_interrupting_members(store: Store) -> None:
-    topic, one_calls, other_calls = filled(store, 1, partitions=2), Calls(), Calls()
+    topic = filled(store, 1, partitions=2)
+    one_calls = Calls()
+    other_calls = Calls()
     first, other = (store.consumer_group("g", topic, **calls.settings()) for calls in (one_calls, other_calls))
     with first, other:
         until(lambda: [first.poll(timeout=0), other.poll(timeout=0)] and len(other.assignment) == 1, "both have one")
@@ -151,7 +153,8 @@ def test_lag_and_ends_know_the_new_partitions(store: Store) -> None:
 
 
 def test_a_transaction_writes_to_and_reads_from_new_partitions(store: Store) -> None:
-    origin, target = filled(store, 1), store.topic("target")
+    origin = filled(store, 1)
+    target = store.topic("target")
     keys = [b"%d" % number for number in range(20)]
     with store.producer() as producer, store.consumer_group("g", origin, enable_auto_commit=False) as group:
         with producer.transaction(group) as tx:

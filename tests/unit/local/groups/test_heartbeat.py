@@ -171,7 +171,8 @@ def test_a_change_that_is_not_committed_yet_is_waited_for(
 ) -> None:
     """The epoch is raised before its transaction is committed: what can be read then is how it was before."""
     store, stays, _ = pair
-    member, steps = member_of(stays), []
+    member = member_of(stays)
+    steps = []
     sound = member._step
     monkeypatch.setattr(member, "_step", lambda *arguments: steps.append(arguments) or sound(*arguments))
     raise_epoch(stays, last_transaction(store) + 1000)  # not to be reached by the background thread
@@ -301,7 +302,8 @@ def test_heartbeats_continue_while_the_background_thread_waits(
         background.after(0, goes_on.wait)  # as for another store's lock
         try:
             assert not background._background.finish(0)  # starts the task without waiting for it
-            heartbeat, seen = member_of(group).file.words[HEARTBEAT], clock.awake_ms()
+            heartbeat = member_of(group).file.words[HEARTBEAT]
+            seen = clock.awake_ms()
             manual_clock.advance(PROBE_SECONDS)
             assert member_of(group).file.words[HEARTBEAT] > max(heartbeat, seen)
         finally:
@@ -322,7 +324,8 @@ def test_heartbeat_thread_commits_when_the_member_waits(tmp_path: Path, open_sto
 def test_polling_records_with_equal_offsets_counts_as_progress(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
     with store.consumer_group("g", filled(store, 1, partitions=2), enable_auto_commit=False) as group:
-        heartbeat, member = heartbeat_service(engine_of(store)), member_of(group)
+        heartbeat = heartbeat_service(engine_of(store))
+        member = member_of(group)
         heartbeat.remove(member)  # only this test looks after it
         for partition in group.assignment:
             assert offsets(group.poll(timeout=0, max_records=1)) == [0], partition

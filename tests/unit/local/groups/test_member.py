@@ -118,7 +118,8 @@ def test_invalid_topics_are_refused(store: Store, topics: Any) -> None:
 
 
 def test_topics_of_two_types(store: Store) -> None:
-    words, numbers = store.topic("words", value=str), store.topic("numbers", value=int)
+    words = store.topic("words", value=str)
+    numbers = store.topic("numbers", value=int)
     words.append("one")
     numbers.append(1)
     with store.consumer_group("g", [words, numbers]) as group:
@@ -249,9 +250,11 @@ def test_closing_the_store_leaves_and_commits_what_was_confirmed(tmp_path: Path,
 
 
 def test_closing_one_of_two_handles_leaves_its_members_only(tmp_path: Path, open_store: OpenStore) -> None:
-    store, other = open_store(tmp_path / "store"), open_store(tmp_path / "store")
+    store = open_store(tmp_path / "store")
+    other = open_store(tmp_path / "store")
     filled(store, partitions=2)
-    mine, others = store.consumer_group("g", "t"), other.consumer_group("g", "t")
+    mine = store.consumer_group("g", "t")
+    others = other.consumer_group("g", "t")
     with mine, others:
         store.close()
         with pytest.raises(ClosedError):
@@ -327,7 +330,8 @@ def test_a_fenced_member_that_its_callback_closes_does_not_rejoin(
 
 
 def test_records_of_a_fenced_member_are_not_in_flight_elsewhere(store: Store, manual_clock: ManualClock) -> None:
-    topic, other_topic = filled(store, 100), filled(store, 100, name="u")
+    topic = filled(store, 100)
+    other_topic = filled(store, 100, name="u")
     with store.consumer_group("g", topic) as fenced:
         records = iter(fenced)
         assert offsets(itertools.islice(records, 10)) == list(range(10))
@@ -393,7 +397,8 @@ def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, A
 def test_other_members_continue_after_one_was_removed(store: Store, manual_clock: ManualClock) -> None:
     from kafkalite.local.groups.events import Fence
 
-    topic, other_topic = filled(store, 100), filled(store, 100, name="u")
+    topic = filled(store, 100)
+    other_topic = filled(store, 100, name="u")
     removed = store.consumer_group("g", topic, max_poll_interval_ms=50)
     with removed, store.consumer_group("h", other_topic, auto_commit_interval_ms=1) as other:
         one(removed)
@@ -546,7 +551,9 @@ def test_each_strategy_gives_every_partition_to_somebody(store: Store, strategy:
 
 
 def test_callbacks_report_assigned_and_revoked_partitions(store: Store) -> None:
-    topic, one_calls, other_calls = filled(store, partitions=2), Calls(), Calls()
+    topic = filled(store, partitions=2)
+    one_calls = Calls()
+    other_calls = Calls()
     with store.consumer_group("g", topic, **one_calls.settings()) as member:
         assert one_calls.seen == [("assigned", [FIRST, SECOND])]
         with store.consumer_group("g", topic, **other_calls.settings()) as other:
@@ -577,7 +584,8 @@ def test_revoked_partitions_are_committed_before_on_revoked(store: Store, monkey
 
 
 def test_on_revoked_may_commit_revoked_partitions(store: Store) -> None:
-    topic, seen = filled(store, partitions=1), []
+    topic = filled(store, partitions=1)
+    seen = []
 
     def commit(group: Group, partitions: Names) -> None:
         seen.append(partitions)
@@ -599,7 +607,8 @@ def test_on_assigned_may_seek(store: Store, topic: Topic[Any, Any]) -> None:
 
 
 def test_a_callback_that_asks_for_records_where_there_are_none_gets_none(store: Store) -> None:
-    topic, polled = store.topic("t", partitions=2), []
+    topic = store.topic("t", partitions=2)
+    polled = []
     with store.consumer_group("g", topic, on_assigned=lambda group, _: polled.append(group.poll(timeout=0))) as group:
         with store.consumer_group("g", topic):
             group.poll(timeout=0)
@@ -652,8 +661,10 @@ def test_late_step_does_not_discard_progress_in_a_returned_partition(store: Stor
 
 
 def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_again(store: Store) -> None:
-    topic, seen = filled(store, 5, partitions=2), []
-    begin, others = OwnedPartitions.begin, [store.consumer_group("g", topic)]
+    topic = filled(store, 5, partitions=2)
+    seen = []
+    begin = OwnedPartitions.begin
+    others = [store.consumer_group("g", topic)]
 
     def begin_slowly(*given: Any) -> None:
         begin(*given)
@@ -668,9 +679,11 @@ def test_a_partition_that_another_member_reads_while_it_is_begun_is_not_read_aga
 
 
 def test_partition_returned_by_another_members_step_keeps_its_position(store: Store) -> None:
-    topic, elsewhere = filled(store, 5, partitions=2), store.topic("elsewhere")
+    topic = filled(store, 5, partitions=2)
+    elsewhere = store.topic("elsewhere")
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
-        seen, give_up = group.poll(max_records=2), group._member._release
+        seen = group.poll(max_records=2)
+        give_up = group._member._release
         with store.consumer_group("g", topic):
             pass
 
@@ -686,8 +699,10 @@ def test_partition_returned_by_another_members_step_keeps_its_position(store: St
 
 
 def test_starting_offset_does_not_rewind_another_members_commit(store: Store) -> None:
-    topic, seen = filled(store, 5, partitions=2), []
-    bounds_of, others = OwnedPartitions._bounds_of, [store.consumer_group("g", topic)]
+    topic = filled(store, 5, partitions=2)
+    seen = []
+    bounds_of = OwnedPartitions._bounds_of
+    others = [store.consumer_group("g", topic)]
 
     def look_up_slowly(*given: Any) -> Any:
         if others:

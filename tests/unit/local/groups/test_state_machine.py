@@ -68,7 +68,9 @@ def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
     class Hasty(GroupStateMachine):
         def _reconcile_all(self, now_ms: int) -> None:
             for member in self.members.values():
-                member.revoking, member.state, member.deadline_ms = NONE, MemberState.STABLE, None
+                member.revoking = NONE
+                member.state = MemberState.STABLE
+                member.deadline_ms = None
             super()._reconcile_all(now_ms)
 
     group = group_of(a=parts(1), b=parts())
@@ -123,7 +125,8 @@ def test_each_released_partition_is_free_immediately() -> None:
     retarget(group, a=parts(1), b=parts(2, 3))
     group.changed.clear()
     assert effects_of(group, Owns("a", 2, parts(1, 3)), 7) == [Assigned("b", 3, parts(2), parts())]
-    assert (group.members["a"].revoking, group.members["a"].deadline_ms) == (parts(3), 500)
+    assert group.members["a"].revoking == parts(3)
+    assert group.members["a"].deadline_ms == 500
     assert group.changed == {"a", "b"}
     assert effects_of(group, Owns("a", 2, parts(1)), 8) == [
         Assigned("a", 3, parts(1), parts()),
@@ -172,7 +175,8 @@ def test_a_target_for_an_older_epoch_and_the_same_target_again_are_ignored() -> 
     group = group_of(a=parts(1))
     assert effects_of(group, Install(0, {"a": parts(2)}), 0) == []
     assert effects_of(group, Install(1, {"a": parts(2)}), 0) == []
-    assert (group.owner(2), group.changed) == (None, set())
+    assert group.owner(2) is None
+    assert group.changed == set()
 
 
 # Joining
@@ -187,7 +191,9 @@ def test_static_member_rejoining_with_the_same_subscription_keeps_the_epoch() ->
     assert effects_of(group, Join("b", ("u", "t"), instance_id="A"), 1) == [
         MemberRemoved("a", parts(1)), Assigned("b", 1, parts(1), parts()),
     ]  # fmt: skip
-    assert (group.epoch, group.changed, group.next_deadline()) == (1, {"a", "b"}, None)
+    assert group.epoch == 1
+    assert group.changed == {"a", "b"}
+    assert group.next_deadline() is None
 
 
 def test_a_refused_join_of_a_static_member_leaves_its_place() -> None:
@@ -207,7 +213,8 @@ def test_a_refused_join_of_a_static_member_leaves_its_place() -> None:
 def test_a_member_may_take_an_instance_id_that_no_other_member_has() -> None:
     group = group_of(a=parts(1), b=parts(2))
     group.step(Join("a", ("t",), instance_id="A"), 0)
-    assert (group.members["a"].instance_id, group.owner(1)) == ("A", "a")
+    assert group.members["a"].instance_id == "A"
+    assert group.owner(1) == "a"
     group.step(Leave("a", is_final=False), 0)
     with pytest.raises(GroupError, match="group_instance_id='A' already") as caught:
         group.step(Join("b", ("t",), instance_id="A"), 0)
@@ -246,7 +253,8 @@ def test_member_is_notified_of_a_deleted_topic() -> None:
 def test_topics_that_change_do_not_wake_an_empty_group() -> None:
     group = GroupStateMachine("g")
     assert effects_of(group, TopicsChanged(parts()), 0) == []
-    assert (group.epoch, group.changed) == (0, set())
+    assert group.epoch == 0
+    assert group.changed == set()
 
 
 def test_new_pattern_matches_change_the_subscription() -> None:
@@ -264,7 +272,9 @@ def test_a_group_whose_topic_went_while_it_was_not_loaded_catches_up_with_the_fi
     assert effects_of(group, Owns("b", 4, parts()), 0) == [
         Assigned("a", 4, parts(), parts()), Assigned("b", 4, parts(), parts()),
     ]  # fmt: skip
-    assert (violations(group), group.changed, group.next_deadline()) == ([], {"a", "b"}, None)
+    assert violations(group) == []
+    assert group.changed == {"a", "b"}
+    assert group.next_deadline() is None
     assert effects_of(group, Owns("b", 4, parts()), 0) == []
 
 
@@ -329,7 +339,8 @@ def test_loading_gives_members_without_a_deadline_one_more_interval() -> None:
 
 def test_empty_group_is_loaded_with_its_epoch_and_no_deadline() -> None:
     group = GroupStateMachine.load("g", 7, 3, [], {}, now_ms=0)
-    assert (group.state, group.next_deadline()) == (GroupState.EMPTY, None)
+    assert group.state == GroupState.EMPTY
+    assert group.next_deadline() is None
     assert effects_of(group, Join("a", ("t",)), 0) == [NeedsTarget(8)]
 
 

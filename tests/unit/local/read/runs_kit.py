@@ -26,8 +26,12 @@ def singles(store: Store, count: int, name: str = "t", **settings: Any) -> kafka
 def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]:
     """Append batches of all kinds to "t". Return the committed records, and the offsets of the aborted ones."""
     store.topic("t", retention_ms=-1)
-    other, engine = store.topic("other"), engine_of(store)
-    model, aborted, end, wire = list[Row](), set[int](), 0, Wire(engine, native.encode, 7)
+    other = store.topic("other")
+    engine = engine_of(store)
+    model = list[Row]()
+    aborted = set[int]()
+    end = 0
+    wire = Wire(engine, native.encode, 7)
     for _ in range(150):
         if chance.random() < 0.1:
             other.append(bytes(chance.choice((10, 40_000))))

@@ -103,7 +103,8 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
     choose = random.Random(seed)
     topic, log = _filled(store, choose)
     for _ in range(120):
-        start, until = _position(choose, log), choose.choice(["end", _position(choose, log)])
+        start = _position(choose, log)
+        until = choose.choice(["end", _position(choose, log)])
         starts = _expected(log, start, is_start=True)
         ends = _expected(log, "end", is_start=False) | _expected(log, until, is_start=False)
         expected = {
@@ -269,7 +270,10 @@ def test_a_batch_is_a_sequence_of_records_and_their_parts_as_columns(store: Stor
     )
     batch = list(topic.batches(1))[1]
     assert isinstance(batch, RecordBatch)
-    assert (batch.topic, batch.partition, batch.timestamp_type, batch.leader_epoch) == ("t", 1, "create", 0)
+    assert batch.topic == "t"
+    assert batch.partition == 1
+    assert batch.timestamp_type == "create"
+    assert batch.leader_epoch == 0
     assert list(batch.offsets) == [2, 3, 4]
     assert list(batch.timestamps_ms) == [3, 1, 2]
     assert list(batch.keys) == ["a", None, "c"]
@@ -290,7 +294,8 @@ def test_a_batch_is_a_sequence_of_records_and_their_parts_as_columns(store: Stor
 def test_a_batch_that_is_cut_by_start_and_until_has_only_what_lies_between(store: Store) -> None:
     topic = numbered(store, per_batch=10)
     (batch,) = topic.batches(start=3, until=7)
-    assert (list(batch.offsets), list(batch.values)) == ([3, 4, 5, 6], [b"3", b"4", b"5", b"6"])
+    assert list(batch.offsets) == [3, 4, 5, 6]
+    assert list(batch.values) == [b"3", b"4", b"5", b"6"]
     assert [record.offset for record in batch] == [3, 4, 5, 6]
 
 
@@ -369,7 +374,8 @@ def test_a_follower_is_woken_by_another_thread(store: Store) -> None:
 
 
 def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
-    raw, topic = store.topic("t", partitions=2), store.topic("t", key=str, value=int)
+    raw = store.topic("t", partitions=2)
+    topic = store.topic("t", key=str, value=int)
     eight = b"\0" * 8
     raw.append_many(
         [eight, b"bad", eight, None],
@@ -385,11 +391,9 @@ def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
     for offset, value in ((1, b"bad"), (2, eight), (3, None), (4, b"alone")):
         with pytest.raises(DeserializationError) as caught:
             next(records)
-        assert (caught.value.record.partition, caught.value.record.offset, caught.value.record.value) == (
-            1,
-            offset,
-            value,
-        )
+        assert caught.value.record.partition == 1
+        assert caught.value.record.offset == offset
+        assert caught.value.record.value == value
         assert f"topic 't', partition 1, offset {offset}:" in str(caught.value)
         assert isinstance(caught.value, ValueError)
     assert next(records).value == 5
@@ -401,7 +405,8 @@ def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
 
 
 def test_follower_continues_after_an_undecodable_record(store: Store) -> None:
-    raw, topic = store.topic("t"), store.topic("t", value=int)
+    raw = store.topic("t")
+    topic = store.topic("t", value=int)
     following = topic.read(until=None)
     for bad in (b"one", b"two"):
         raw.append(bad)
@@ -412,7 +417,8 @@ def test_follower_continues_after_an_undecodable_record(store: Store) -> None:
 
 
 def test_batches_skip_only_the_records_that_cannot_be_read(store: Store) -> None:
-    raw, topic = store.topic("t"), store.topic("t", value=int)
+    raw = store.topic("t")
+    topic = store.topic("t", value=int)
     raw.append_many([b"\0" * 8, b"bad", b"worse"])
     topic.append_many([1, 2])
     batches = topic.batches()
@@ -473,7 +479,8 @@ def test_a_reader_whose_topic_was_deleted_raises_again_and_does_not_just_end(sto
 def test_reading_on_after_the_store_was_closed_raises(open_store: OpenStore, tmp_path: Path, until: Any) -> None:
     store = open_store(tmp_path / "s.klite")
     topic = numbered(store)
-    records, batches = topic.read(until=until), topic.batches(until=until)
+    records = topic.read(until=until)
+    batches = topic.batches(until=until)
     next(records), next(batches)
     store.close()
     for iterator in (records, batches):

@@ -64,7 +64,8 @@ def test_undecided_batch_hides_itself_and_later_batches(engine: Engine, topic: T
 
 
 def test_a_commit_shows_and_an_abort_hides(engine: Engine, topic: TopicState, encode: Encode) -> None:
-    first, second = Wire(engine, encode, 5), Wire(engine, encode, 6)
+    first = Wire(engine, encode, 5)
+    second = Wire(engine, encode, 6)
     first.send(b"1a", b"1b")
     second.send(b"2a")
     engine.commit(append(b"plain"))
@@ -88,7 +89,8 @@ def test_one_producers_transactions_are_decided_each_for_itself(
 
 
 def test_waiting_reader_continues_when_the_transaction_ends(engine: Engine, topic: TopicState, encode: Encode) -> None:
-    first, second = Wire(engine, encode, 5), Wire(engine, encode, 6)
+    first = Wire(engine, encode, 5)
+    second = Wire(engine, encode, 6)
     reader = LogReader(engine, topic, 0, 0)
     first.send(b"1")
     second.send(b"2")
@@ -276,14 +278,20 @@ def test_lag_is_0_where_no_record_is_left(engine: Engine, topic: TopicState, enc
         return log_reader.lag(engine, topic, 0, offset, end)
 
     engine.commit(append(b"a", b"b"))
-    assert [lag(0), lag(1), lag(2)] == [2, 1, 0]
+    assert lag(0) == 2
+    assert lag(1) == 1
+    assert lag(2) == 0
     wire = Wire(engine, encode, 5)
     wire.send(b"c")
-    assert [lag(2), lag(0)] == [1, 3]
+    assert lag(2) == 1
+    assert lag(0) == 3
     wire.end(control.COMMIT)
-    assert [lag(2), lag(3), lag(4)] == [2, 0, 0]
+    assert lag(2) == 2
+    assert lag(3) == 0
+    assert lag(4) == 0
     wire.send(b"d", b"e")
     wire.end(control.ABORT)
-    assert [lag(2), lag(3)] == [5, 0]
+    assert lag(2) == 5
+    assert lag(3) == 0
     put(engine, native.encode([b"f"], base_timestamp=1))
     assert lag(3) == 5

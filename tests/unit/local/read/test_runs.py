@@ -50,7 +50,9 @@ def test_a_run_ends_before_a_batch_that_differs(leader_epoch: int, attributes: i
     plain = [envelope.to_bytes(native.encode([b"v"], base_timestamp=5), offset) for offset in (0, 1, 3)]
     odd = envelope.to_bytes(envelope.seal(payload, 1, 5, 5, attributes), 2, leader_epoch)
     header, columns, added = runs.extend(*batch.decode(plain[0]), map(memoryview, (plain[1], odd, plain[2])))
-    assert (header.last_offset, list(columns.offsets), added) == (1, [0, 1], 1)
+    assert header.last_offset == 1
+    assert list(columns.offsets) == [0, 1]
+    assert added == 1
 
 
 def test_a_run_is_limited_in_records_and_in_uncompressed_bytes(store: Store) -> None:

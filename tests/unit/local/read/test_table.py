@@ -122,7 +122,9 @@ def test_a_key_is_read_as_it_is_appended(store: Store) -> None:
     topic.append_many([1, 2, 3], keys=["a", "b", "a"])
     record = topic.get("a")
     assert record is not None
-    assert (record.key, record.value, record.partition) == ("a", 3, topic._encoder.partition_of(b"a"))
+    assert record.key == "a"
+    assert record.value == 3
+    assert record.partition == topic._encoder.partition_of(b"a")
     follower = topic.read(key="a", until=None)
     assert [next(follower).value for _ in range(2)] == [1, 3]
     topic.append(4, key="b")
@@ -191,7 +193,8 @@ def test_an_append_takes_place_only_after_the_record_that_was_expected(store: St
     last = ranges[first.partition][-1]
     with pytest.raises(OffsetConflictError, match=rf"key b'a' .* offset {last}, not at 0 as expected") as caught:
         topic.append(b"4", key=b"a", expected_key_offset=0)
-    assert (caught.value.expected, caught.value.actual) == (0, last)
+    assert caught.value.expected == 0
+    assert caught.value.actual == last
     with pytest.raises(OffsetConflictError, match=f"a record at offset {last}, and none was expected"):
         topic.append(b"4", key=b"a", expected_key_offset=-1)
     with pytest.raises(OffsetConflictError, match="no record, and one at offset 7 was expected"):

@@ -41,7 +41,8 @@ def test_job_takes_one_scan_and_decodes_no_state(store: Store) -> None:
 
 
 def test_waiting_member_reuses_its_pipe_and_its_last_scan(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    topic, run = store.topic("jobs", partitions=2), engine_of(store).run_directory
+    topic = store.topic("jobs", partitions=2)
+    run = engine_of(store).run_directory
     assert run is not None
 
     def sleep(sleeper: Sleeper, _: float) -> None:
@@ -52,7 +53,8 @@ def test_waiting_member_reuses_its_pipe_and_its_last_scan(store: Store, monkeypa
     with store.share_group("g", topic) as group:
         assert group.poll()
         called = cost_of(lambda: group.accept(*group.poll())).called
-    assert (called["Sleeper.__init__"], called["ShareState.scan_partitions"]) == (0, 4)
+    assert called["Sleeper.__init__"] == 0
+    assert called["ShareState.scan_partitions"] == 4
     assert not list(run.glob("*.wake"))
 
 
@@ -97,7 +99,8 @@ def test_state_of_an_aborted_commit_is_not_used(store: Store, monkeypatch: pytes
 
 @pytest.mark.parametrize("is_one_batch", [False, True])
 def test_deleted_key_is_not_delivered_from_an_earlier_read(store: Store, is_one_batch: bool) -> None:
-    topic, keys = store.topic("jobs", key_index=True), [b"a", b"b", b"c"]
+    topic = store.topic("jobs", key_index=True)
+    keys = [b"a", b"b", b"c"]
     for batch_keys in [keys] if is_one_batch else [[key] for key in keys]:
         topic.append_many(batch_keys, keys=batch_keys)
     with store.share_group("g", topic) as group:
@@ -127,10 +130,13 @@ def test_empty_poll_does_not_use_up_the_turn_of_new_records(store: Store, manual
 def test_remembered_state_always_equals_the_decoded_rows(
     store: Store, seed: int, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    load, rng, topic = ShareState._load, random.Random(seed), store.topic("jobs")
+    load = ShareState._load
+    rng = random.Random(seed)
+    topic = store.topic("jobs")
 
     def load_twice(state: ShareState, snapshot: Snapshot, key: SharePartitionKey) -> Any:
-        known, fresh = load(state, snapshot, key), load(state, snapshot, SharePartitionKey("g", key.topic, 0))
+        known = load(state, snapshot, key)
+        fresh = load(state, snapshot, SharePartitionKey("g", key.topic, 0))
         assert known._replace(stored=None) == fresh._replace(stored=None)
         assert (known.stored and known.stored.value()) == (fresh.stored and fresh.stored.value())
         return known
@@ -139,7 +145,8 @@ def test_remembered_state_always_equals_the_decoded_rows(
     with ExitStack() as stack:
         groups = [stack.enter_context(store.share_group("g", topic, max_delivery_count=limit)) for limit in (2, 4)]
         for _ in range(400):
-            last, group = topic.append(b"job").offset, rng.choice(groups)
+            last = topic.append(b"job").offset
+            group = rng.choice(groups)
             for record in group.poll(max_records=rng.randint(1, 4), timeout=0):
                 if rng.random() < 0.3:
                     group.release(record, delay=20)

@@ -38,13 +38,15 @@ def test_rejected_without_a_dead_letter_topic_is_archived_counted_and_logged(
         for record in group.records("end"):
             if record.value % 2:
                 group.reject(record)
-        assert (group.archived_count, lag(group)) == (5, 0)
+        assert group.archived_count == 5
+        assert lag(group) == 0
     assert "'g' archived 1 records from offset 9 of topic 'jobs', partition 0, after 1 deliveries" in caplog.text
     assert drained(store, jobs) == []
 
 
 def test_archived_record_goes_to_the_dead_letter_topic_with_its_reason(store: Store) -> None:
-    topic, dead = store.topic("jobs", partitions=2), store.topic("dead", partitions=3)
+    topic = store.topic("jobs", partitions=2)
+    dead = store.topic("dead", partitions=3)
     topic.append(b"bad", key=b"k", partition=1, headers=[("h", b"v")], timestamp_ms=5)
     topic.append(b"poison", partition=0)
     topic.append(None, key=b"null", partition=0)
@@ -54,21 +56,27 @@ def test_archived_record_goes_to_the_dead_letter_topic_with_its_reason(store: St
                 group.release(record)
             else:
                 group.reject(record)
-        assert (group.archived_count, lag(group)) == (3, 0)
+        assert group.archived_count == 3
+        assert lag(group) == 0
     letters = {record.value: record for record in dead.read()}
-    bad, poison = letters[b"bad"], letters[b"poison"]
-    assert (bad.key, bad.timestamp_ms, bad.headers[0]) == (b"k", clock.now_ms(), ("h", b"v"))
+    bad = letters[b"bad"]
+    poison = letters[b"poison"]
+    assert bad.key == b"k"
+    assert bad.timestamp_ms == clock.now_ms()
+    assert bad.headers[0] == ("h", b"v")
     assert dict(bad.headers[1:]) == {
         "_dlq.errors.message": b"it was rejected",
         "_dlq.errors.topic": b"jobs", "_dlq.errors.partition": b"1", "_dlq.errors.offset": b"0",
         "_dlq.errors.group": b"g", "_dlq.errors.delivery.count": b"1",
     }  # fmt: skip
     assert dict(poison.headers)["_dlq.errors.delivery.count"] == b"2"
-    assert (letters[None].key, len(letters)) == (b"null", 3)
+    assert letters[None].key == b"null"
+    assert len(letters) == 3
 
 
 def test_a_thousand_dead_letters(store: Store) -> None:
-    topic, dead = store.topic("jobs", value=int), store.topic("dead", value=int)
+    topic = store.topic("jobs", value=int)
+    dead = store.topic("dead", value=int)
     topic.append_many(range(1200))
     with store.share_group("g", [topic], dead_letter=dead) as group:
         for record in group.poll(max_records=1200):
@@ -112,13 +120,15 @@ def test_finished_records_count_against_no_limit(store: Store, monkeypatch: pyte
             sizes.append(len(batch))
             for record in batch[::2]:
                 other.reject(record)
-        assert (sizes, lag(other)) == ([99, 99, 99, 2], 1)
+        assert sizes == [99, 99, 99, 2]
+        assert lag(other) == 1
         described: Any = other.describe()[0]
         assert [(span["first"], span["last"]) for span in described["spans"]] == [(0, 0), (1, 299)]
 
 
 def test_a_retry_is_not_left_to_retention(store: Store) -> None:
-    jobs, dead = store.topic("jobs", retention_ms=60_000), store.topic("dead")
+    jobs = store.topic("jobs", retention_ms=60_000)
+    dead = store.topic("dead")
     jobs.append_many([b"old", b"new"], timestamps_ms=[clock.now_ms() - 50_000, clock.now_ms()])
     with store.share_group("g", jobs, dead_letter=dead) as group:
         for record in group.poll():
@@ -126,7 +136,8 @@ def test_a_retry_is_not_left_to_retention(store: Store) -> None:
                 group.release(record, delay=60)
             group.release(record, delay=11)
     [letter] = dead.read()
-    assert (letter.value, b"retention" in (letter.headers[-1][1] or b"")) == (b"old", True)
+    assert letter.value == b"old"
+    assert b"retention" in (letter.headers[-1][1] or b"")
     assert store.admin.groups("g")[0].partitions[0].delayed == 1
 
 
@@ -160,11 +171,14 @@ class Job:
 
 
 def test_undecodable_record_raises_and_the_next_request_rejects_it(store: Store) -> None:
-    raw, dead = store.topic("jobs"), store.topic("dead")
+    raw = store.topic("jobs")
+    dead = store.topic("dead")
     raw.append_many([b'{"number": 0}', b"nonsense", b'{"number": 2}'])
     topic = store.topic("jobs", value=Job)
     with store.share_group("g", [topic], dead_letter=dead) as group:
-        records, seen, errors = group.records("end"), [], []
+        records = group.records("end")
+        seen = []
+        errors = []
         while True:
             try:
                 seen.append(next(records).value.number)
@@ -172,12 +186,14 @@ def test_undecodable_record_raises_and_the_next_request_rejects_it(store: Store)
                 errors.append((error.record.offset, error.record.value, error.record.delivery_count))
             except StopIteration:
                 break
-    assert (seen, errors) == ([0, 2], [(1, b"nonsense", 1)])
+    assert seen == [0, 2]
+    assert errors == [(1, b"nonsense", 1)]
     assert [record.value for record in dead.read()] == [b"nonsense"]
 
 
 def test_undecodable_record_is_raised_by_one_loop_only(store: Store) -> None:
-    raw, dead = store.topic("jobs"), store.topic("dead")
+    raw = store.topic("jobs")
+    dead = store.topic("dead")
     raw.append_many([b"nonsense", b'{"number": 1}'])
     with store.share_group("g", [store.topic("jobs", value=Job)], dead_letter=dead) as group:
         with pytest.raises(DeserializationError, match="asking for more rejects it"):
@@ -233,7 +249,8 @@ def test_damaged_batch_raises_and_later_records_are_delivered(store: Store, monk
             except StopIteration:
                 break
         assert group.archived_count == 1
-    assert (seen, errors) == ([0, 2], 3)
+    assert seen == [0, 2]
+    assert errors == 3
 
 
 def test_records_deleted_under_the_group_are_done(store: Store, jobs: Topic[bytes, int]) -> None:
@@ -249,7 +266,8 @@ def test_records_deleted_under_the_group_are_done(store: Store, jobs: Topic[byte
 @pytest.mark.parametrize("removal", ["compaction", "deletion"])
 @pytest.mark.parametrize("outcome", ["reject", "release"])
 def test_a_failed_job_gets_its_letter_after_its_record_is_removed(store: Store, removal: str, outcome: str) -> None:
-    topic, dead = store.topic("jobs", cleanup_policy="compact,delete"), store.topic("dead")
+    topic = store.topic("jobs", cleanup_policy="compact,delete")
+    dead = store.topic("dead")
     topic.append(b"old", key=b"k", headers={"h": b"v"})
     with store.share_group("g", topic, dead_letter=dead, max_delivery_count=1) as group:
         [job] = group.poll()

@@ -154,7 +154,8 @@ def test_newer_or_damaged_state_raises_and_is_not_overwritten(store: Store, jobs
         write_timestamp_ms=0,
         state_batches=(StateBatch(first_offset=7, last_offset=7, delivery_state=9, delivery_count=1),),
     )
-    key, engine = good.key(), engine_of(store)
+    key = good.key()
+    engine = engine_of(store)
     for value, error in ((b"\x00\x09" + good.value()[2:], StoreVersionError), (good.value(), CorruptRecordError)):
         engine.append([Append(internal_logs.SHARE_LOG, internal_logs.batch_of([(key, value)]))])
         with pytest.raises(error, match="share group"):

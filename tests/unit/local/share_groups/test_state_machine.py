@@ -54,7 +54,9 @@ class Script:
         self.now_ms = 0
 
     def __call__(self, command: Command) -> str:
-        partition, words, options = self.partition, command.words, command.options
+        partition = self.partition
+        words = command.words
+        options = command.options
         match command.name:
             case "partition":
                 self.partition = SharePartition(**{name: int(value) for name, value in options.items()})
@@ -87,7 +89,8 @@ class Script:
         return "\n".join([*map(self.said, outputs), *self.shown()])
 
     def reload(self, *, with_locks: bool) -> str:
-        snapshot, locks = self.partition.snapshot(), self.partition.locks()
+        snapshot = self.partition.snapshot()
+        locks = self.partition.locks()
         self.partition = SharePartition(
             max_delivery_count=self.partition.max_delivery_count, acquire_timeout_ms=self.partition.acquire_timeout_ms
         )
@@ -203,7 +206,9 @@ def test_ten_thousand_records_are_one_span_and_their_acceptance_moves_the_start(
     assert acquired == Acquired(0, 9999, 1, 30_000)
     assert len(partition.spans) == 1
     assert step(partition, accept(0, 9999)) == []
-    assert (partition.start_offset, partition.spans, partition.snapshot()) == (10_000, [], PartitionSnapshot(10_000))
+    assert partition.start_offset == 10_000
+    assert partition.spans == []
+    assert partition.snapshot() == PartitionSnapshot(10_000)
 
 
 def test_window_does_not_grow_beyond_its_spans_until_old_records_are_done() -> None:

@@ -21,7 +21,8 @@ pytestmark = pytest.mark.store("directory", durability="none")
 
 
 def test_small_transaction_is_a_plain_commit_after_one_snapshot_for_each_topic(store: Store) -> None:
-    orders, outbox = store.topic("orders"), store.topic("outbox")
+    orders = store.topic("orders")
+    outbox = store.topic("outbox")
 
     def transact() -> None:
         with store.transaction() as tx:
@@ -47,7 +48,9 @@ def test_finished_transaction_leaves_nothing_for_the_garbage_collector(store: St
 
 
 def test_next_transaction_sees_changes_by_another_handle(store: Store, open_store: OpenStore, tmp_path: Path) -> None:
-    topic, other, large = store.topic("t"), open_store(tmp_path / "store"), bytes(600_000)
+    topic = store.topic("t")
+    other = open_store(tmp_path / "store")
+    large = bytes(600_000)
     with store.transaction() as tx:
         tx.send_many(topic, [large, large])
     other.alter(max_commit_bytes=config.MIB)
@@ -83,9 +86,12 @@ def test_single_record_is_sealed_like_a_column(store: Store) -> None:
 def test_withdrawal_that_comes_too_late_leaves_every_operation_done(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     append = Append(topic._state.log_id(0), native.encode([b"value"], base_timestamp=1), topic._state)
-    first, second, add = Operation([append]), Operation([append]), engine.committer._add
+    first = Operation([append])
+    second = Operation([append])
+    add = engine.committer._add
 
     def add_and_withdraw(*arguments: Any) -> None:
         add(*arguments)
@@ -96,4 +102,6 @@ def test_withdrawal_that_comes_too_late_leaves_every_operation_done(
     monkeypatch.setattr(engine.committer, "_add", add_and_withdraw)
     engine.commit_all([first, second])
     assert second.decide is not None
-    assert (first.offsets, second.offsets, topic.end_offsets()) == ([0], [1], {0: 2})
+    assert first.offsets == [0]
+    assert second.offsets == [1]
+    assert topic.end_offsets() == {0: 2}

@@ -24,7 +24,8 @@ from kafkalite.local.groups.group_log import Committed
 from tests.kit.internals import membership
 from tests.unit.storage.kit import busy, values
 
-ZERO, ONE = TopicPartition("t", 0), TopicPartition("t", 1)
+ZERO = TopicPartition("t", 0)
+ONE = TopicPartition("t", 1)
 
 
 @pytest.fixture
@@ -153,7 +154,8 @@ def test_commit_that_found_the_store_busy_may_be_tried_again_with_more(store: St
             tx.commit(timeout=0)
         second = tx.send("t", b"d", partition=0)
         tx.commit(timeout=60)
-    assert (first.result(0).offset, second.result(0).offset) == (2, 3)
+    assert first.result(0).offset == 2
+    assert second.result(0).offset == 3
 
 
 def test_block_that_found_the_store_busy_is_over(store: Store) -> None:

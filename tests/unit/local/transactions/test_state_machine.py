@@ -28,7 +28,8 @@ from kafkalite.model import TopicPartition
 PID = 7
 NEXT = 9
 TIMEOUT = 100
-ONE, TWO = TopicPartition("t", 0), TopicPartition("t", 1)
+ONE = TopicPartition("t", 0)
+TWO = TopicPartition("t", 1)
 ADDED = {ONE: 5, TWO: 0}
 OFFSETS = {"g": {ONE: Committed(3)}}
 
@@ -83,7 +84,8 @@ def test_every_row_of_the_table_is_reached() -> None:
 def test_older_epoch_is_fenced_in_every_state(kind: int) -> None:
     for state in TransactionalIdState:
         newer = step(in_state(state), Claim(9, TIMEOUT, 12)).after
-        assert (newer.producer_id, newer.epoch) == (PID, 2 if state is TransactionalIdState.ONGOING else 1)
+        assert newer.producer_id == PID
+        assert newer.epoch == (2 if state is TransactionalIdState.ONGOING else 1)
         with pytest.raises(ProducerFencedError, match="claimed by a newer producer"):
             step(newer, events(20)[kind])
 
@@ -109,7 +111,8 @@ def test_a_transaction_expires_at_its_timeout_and_not_before_and_its_owner_is_fe
     assert ongoing.next_deadline() == 10 + TIMEOUT
     assert step(ongoing, Expire(9 + TIMEOUT)).after == ongoing
     expired = step(ongoing, Expire(10 + TIMEOUT)).after
-    assert (expired.state, expired.epoch) == (TransactionalIdState.COMPLETE_ABORT, 1)
+    assert expired.state == TransactionalIdState.COMPLETE_ABORT
+    assert expired.epoch == 1
     with pytest.raises(ProducerFencedError):
         step(expired, End(PID, 0, 200, is_commit=True))
 
@@ -126,7 +129,8 @@ def test_adding_more_moves_neither_the_deadline_nor_the_begin() -> None:
 def test_an_end_with_a_new_epoch_may_be_repeated(is_commit: bool) -> None:
     event = End(PID, 0, 20, is_commit, NEXT)
     ended = step(in_state(TransactionalIdState.ONGOING), event).after
-    assert (ended.producer_id, ended.epoch) == (PID, 1)
+    assert ended.producer_id == PID
+    assert ended.epoch == 1
     assert step(ended, event) == TransactionStep(ended)
     with pytest.raises(TransactionStateError if is_commit else ProducerFencedError):
         step(ended, End(PID, 0, 20, not is_commit, NEXT))
@@ -139,7 +143,8 @@ def test_end_switches_the_producer_id_when_epochs_are_exhausted() -> None:
     ongoing = step(TransactionalId("a", PID, LAST_EPOCH, timeout_ms=TIMEOUT), Add(PID, LAST_EPOCH, 1, ADDED)).after
     event = End(PID, LAST_EPOCH, 2, True, NEXT)
     done = step(ongoing, event)
-    assert (done.after.producer_id, done.after.epoch) == (NEXT, 0)
+    assert done.after.producer_id == NEXT
+    assert done.after.epoch == 0
     assert done.ended == EndedTransaction(PID, LAST_EPOCH, ADDED, {}, is_commit=True, fences=True)
     assert step(done.after, event) == TransactionStep(done.after)
 
@@ -147,7 +152,8 @@ def test_end_switches_the_producer_id_when_epochs_are_exhausted() -> None:
 def test_claim_switches_the_producer_id_when_epochs_are_exhausted() -> None:
     worn = TransactionalId("a", PID, LAST_EPOCH, timeout_ms=TIMEOUT)
     after = step(worn, Claim(9, TIMEOUT, 1)).after
-    assert (after.producer_id, after.epoch) == (9, 0)
+    assert after.producer_id == 9
+    assert after.epoch == 0
     with pytest.raises(ProducerFencedError):
         step(after, Whole(PID, LAST_EPOCH, 2))
 
@@ -209,7 +215,8 @@ def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
         with pytest.raises(ProducerFencedError, match="claim the id again"):
             step(fenced, event)
     renewed = step(fenced, Claim(NEXT, TIMEOUT, 200)).after
-    assert (renewed.producer_id, renewed.epoch) == (NEXT, 0)
+    assert renewed.producer_id == NEXT
+    assert renewed.epoch == 0
 
 
 @pytest.mark.parametrize("event", [Expire(1 + TIMEOUT), Claim(NEXT, TIMEOUT, 2)])

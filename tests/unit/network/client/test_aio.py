@@ -20,11 +20,13 @@ async def connected(server: kafkalite.Server) -> aio.Store:
 async def test_topics_appends_and_reading(server: kafkalite.Server) -> None:
     async with await connected(server) as store:
         topic = await store.topic("t", partitions=2, value=str)
-        assert (await store.topics(), topic.partition_count) == (["t"], 2)
+        assert await store.topics() == ["t"]
+        assert topic.partition_count == 2
         assert await topic.append("a", partition=1) == ("t", 1, 0, (await anext(topic.read())).timestamp_ms)
         await asyncio.gather(*(topic.append(value, partition=0) for value in "bcd"))
         assert sorted(await values(topic)) == ["a", "b", "c", "d"]
-        assert (await topic.end_offsets(), len([record async for record in topic.tail(1)])) == ({0: 3, 1: 1}, 2)
+        assert await topic.end_offsets() == {0: 3, 1: 1}
+        assert len([record async for record in topic.tail(1)]) == 2
         assert len([record async for record in store.read([topic, "t"])]) == 4
         with pytest.raises(UnsupportedError, match="works on the files"):
             await store.check()

@@ -119,7 +119,8 @@ def test_a_cancellation_that_is_sent_again_has_its_first_outcome(
         proxy.cuts.append(Cut(where, then=store.compact))
         writer.commit_all([commit], TIMEOUT)
         assert not proxy.cuts
-    assert (commits[0].error, type(commits[1].error)) == (None, kafkalite.errors.NotScheduledError)
+    assert commits[0].error is None
+    assert type(commits[1].error) == kafkalite.errors.NotScheduledError
     assert values(store) + [record.value for record in local.scheduled()] == [b"new"] * (extra != "nothing")
 
 
@@ -173,7 +174,8 @@ def test_a_delayed_attempt_is_ignored_after_a_reported_failure(
     proxy.cuts.append(Cut("hold"))
     with pytest.raises(kafkalite.OffsetConflictError) as conflict:
         writer.commit_transaction(Commit([append(topic, b"refused", end=1)]), TIMEOUT)
-    assert (conflict.value.expected, conflict.value.actual) == (1, 0)
+    assert conflict.value.expected == 1
+    assert conflict.value.actual == 0
     store.topic("t").append(b"other", key=b"k")
     proxy.release()
     assert values(store) == [b"other"]
@@ -197,7 +199,8 @@ def test_an_unknown_outcome_can_be_resolved_later(
         proxy.is_refusing = False
     writer.commit_transaction(Commit([append(topic, b"second")]), TIMEOUT)
     writer.commit_all([commit], TIMEOUT)
-    assert (commit.error, list(commit.offsets)) == (None, [0])
+    assert commit.error is None
+    assert list(commit.offsets) == [0]
     assert values(store) == [b"first", b"second"]
 
 
@@ -322,7 +325,8 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Cl
     extensions.call(connection, Topics.choose_partitions, topic, 2)
     extensions.call(connection, Topics.choose_partitions, topic, 7)
     extensions.call(connection, Topics.alter, topic, {"retention_ms": -1, "key_index": True}, 3)
-    assert (topic.partition_count, topic.settings) == (3, store.topic("new").settings)
+    assert topic.partition_count == 3
+    assert topic.settings == store.topic("new").settings
     store.topic("new").append(b"1", key=b"k")
     store.topic("t").append(b"1")
     with store.share_group("queue", "t") as queue, store.consumer_group("g", ["t"]) as group:
@@ -443,9 +447,11 @@ def test_a_change_is_never_sent_twice(
     connection: ClusterConnection, topic: TopicState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first request could arrive last, and undo a later change."""
-    topics, admin = ServerTopics(connection), ServerAdmin(connection, Mock())
+    topics = ServerTopics(connection)
+    admin = ServerAdmin(connection, Mock())
     changes = [lambda: topics.alter(topic, {"retention_ms": 1}, None), lambda: admin.alter({"flush_interval_ms": 7})]
-    call, sent = connection_module.BrokerLink.call, set[str]()
+    call = connection_module.BrokerLink.call
+    sent = set[str]()
 
     def lose_the_first_response(link: Any, api: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
         response = call(link, api, request, *args, **kwargs)

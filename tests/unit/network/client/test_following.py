@@ -31,7 +31,8 @@ def test_followers_get_only_committed_records(served: Store, server: Server, clu
             assert list(topics[0].read(key=b"a", until=None, timeout=0)) == []
         getattr(producer, f"{end}_transaction")()
     for follower in followers:
-        assert [next(follower).value, next(follower).value] == [b"1", b"2"]
+        assert next(follower).value == b"1"
+        assert next(follower).value == b"2"
     topics[0].delete_records({0: 6})  # the scan's position is at the last marker
     assert list(polling) == []
 

@@ -22,7 +22,8 @@ Forge = Callable[..., None]
 def forge(served: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> Forge:
     """Return a function that replaces fields in the first responses to a kind of request, or to an Admin method."""
     served.topic("t", partitions=1, key_index=True).append(b"v", key=b"k")
-    original, calls = BrokerLink.call, count()
+    original = BrokerLink.call
+    calls = count()
 
     def install(kind: str, **fields: Any) -> None:
         def call(link: BrokerLink, api: Any, request: Any, *arguments: Any, **keywords: Any) -> Any:

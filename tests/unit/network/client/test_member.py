@@ -20,7 +20,8 @@ def test_failed_lookup_of_a_starting_offset_is_retried(
     """The group would have this member for its owner, and nobody would read it."""
     topic = cluster.topic("t")
     topic.append(b"x")
-    starts, failures = KafkaMember._starts, [kafkalite.KafkaTimeoutError("no answer")]
+    starts = KafkaMember._starts
+    failures = [kafkalite.KafkaTimeoutError("no answer")]
 
     def fail_once(member: KafkaMember, partitions: object) -> object:
         if failures:
@@ -125,7 +126,8 @@ def test_a_server_stores_the_metadata_of_an_offset_exactly(cluster: kafkalite.St
 def test_a_classic_member_commits_in_a_transaction_and_explicitly(
     cluster: kafkalite.Store, served: kafkalite.Store, settings: dict[str, str]
 ) -> None:
-    topic, out = cluster.topic("t"), cluster.topic("out")
+    topic = cluster.topic("t")
+    out = cluster.topic("out")
     topic.append_many([b"a", b"b"])
     place = kafkalite.TopicPartition("t", 0)
     with cluster.consumer_group("g", topic, enable_auto_commit=False, **settings) as group:
@@ -184,7 +186,8 @@ def test_a_key_that_no_request_can_hold_is_refused(cluster: kafkalite.Store) -> 
 
 
 def test_a_member_and_its_group_agree_on_the_lag_before_an_open_transaction(cluster: kafkalite.Store) -> None:
-    topic, bootstrap = cluster.topic("t"), cluster.location.removeprefix("kafka://")
+    topic = cluster.topic("t")
+    bootstrap = cluster.location.removeprefix("kafka://")
     topic.append(b"read")
     with Producer({"bootstrap.servers": bootstrap, "transactional.id": "open"}) as producer:
         producer.init_transactions(60)

@@ -17,7 +17,9 @@ def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, 
         producer.send(orders, b"good").result()
         producer.send(orders, b"y" * 400, key=b"k", headers={"h": b"1"})
     ((record, error),) = caught.value.failures
-    assert (record.key, record.value, record.headers) == (b"k", b"y" * 400, (("h", b"1"),))
+    assert record.key == b"k"
+    assert record.value == b"y" * 400
+    assert record.headers == (("h", b"1"),)
     assert isinstance(error, RecordTooLargeError)
     with pytest.raises(RecordTooLargeError, match="partition 0"):
         orders.append(b"z" * 400)

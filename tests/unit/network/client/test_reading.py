@@ -15,7 +15,8 @@ def test_stale_high_watermark_does_not_end_a_read(cluster: kafkalite.Store, monk
     topic.append(b"x")
     end = Mock(**{"topic.return_value": "t", "partition.return_value": 0, "offset.return_value": 0})
     end.error.return_value = KafkaError(KafkaError._PARTITION_EOF)
-    fetched, early = reader.fetched, [end]
+    fetched = reader.fetched
+    early = [end]
     monkeypatch.setattr(reader, "fetched", lambda *arguments: [early.pop()] if early else fetched(*arguments))
     assert [record.value for record in topic.read()] == [b"x"]
     assert [record.value for record in topic.read(0, until=100)] == [b"x"]

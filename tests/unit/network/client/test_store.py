@@ -44,7 +44,8 @@ def test_an_address_that_lost_a_slash_makes_no_directory(tmp_path: Path, monkeyp
 
 
 def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(plain: kafkalite.Store) -> None:
-    topic, admin = plain.topic("t"), plain._backend.identity.admin
+    topic = plain.topic("t")
+    admin = plain._backend.identity.admin
     failed: Future[None] = Future()
     failed.set_exception(KafkaException(KafkaError(KafkaError._NOENT)))
     with patch.object(admin, "list_offsets", wraps=admin.list_offsets, side_effect=[{0: failed}, DEFAULT, DEFAULT]):
@@ -52,7 +53,8 @@ def test_offsets_are_asked_for_again_while_the_library_knows_no_leader(plain: ka
 
 
 def test_a_deletion_of_records_is_retried_when_the_leader_has_changed(plain: kafkalite.Store) -> None:
-    topic, admin = plain.topic("t"), plain._backend.identity.admin
+    topic = plain.topic("t")
+    admin = plain._backend.identity.admin
     topic.append_many([b"old", b"new"])
     failed: Future[None] = Future()
     failed.set_exception(KafkaException(KafkaError(KafkaError.NOT_LEADER_FOR_PARTITION)))
@@ -69,12 +71,14 @@ def test_a_change_that_the_former_controller_refuses_is_sent_again(plain: kafkal
     with patch.object(admin, method, wraps=getattr(admin, method), side_effect=[{"t": failed}, DEFAULT]) as call:
         plain.topic("t").alter(partitions=2, retention_ms=1000)
         plain.delete_topic("t")
-    assert (call.call_count, "t" in plain.topics()) == (2, False)
+    assert call.call_count == 2
+    assert ("t" in plain.topics()) is False
 
 
 def test_an_invalid_offset_from_the_library_is_never_a_bound(plain: kafkalite.Store) -> None:
     """A read would end at once, or a lookup by time would skip all records."""
-    topic, admin = plain.topic("t"), plain._backend.identity.admin
+    topic = plain.topic("t")
+    admin = plain._backend.identity.admin
     topic.append(b"x")
     invalid: Future[object] = Future()
     invalid.set_result(SimpleNamespace(offset=confluent_kafka.OFFSET_INVALID))
@@ -103,7 +107,8 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     certificate = authority.issue_cert("127.0.0.1")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
-    served, pem = open_store(":memory:"), str(tmp_path / "server.pem")
+    served = open_store(":memory:")
+    pem = str(tmp_path / "server.pem")
     served.admin.add_user("alice", "secret")
     login = {
         "security.protocol": "SASL_SSL",
@@ -166,7 +171,8 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
 ) -> None:
     served.topic("t").append(b"x")
     served.admin.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 1})
-    outcome, lost = KafkaCluster.outcome, [KafkaTimeoutError("the response was lost")]
+    outcome = KafkaCluster.outcome
+    lost = [KafkaTimeoutError("the response was lost")]
 
     def lose_the_first(self: KafkaCluster, answer: Future[object], what: str) -> object:
         result = outcome(self, answer, what)
@@ -176,6 +182,7 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
 
     monkeypatch.setattr(KafkaCluster, "outcome", lose_the_first)
     plain.admin.delete_group("g")
-    assert (lost, served.admin.groups()) == ([], [])
+    assert lost == []
+    assert served.admin.groups() == []
     with pytest.raises(GroupNotFoundError):
         plain.admin.delete_group("never-existed")

@@ -11,7 +11,9 @@ from tests.conftest import OpenStore
 def test_a_client_knows_that_its_lock_and_its_login_have_expired(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, boot_ns, password = open_store(":memory:"), clock.boot_ns, "a long enough password"
+    store = open_store(":memory:")
+    boot_ns = clock.boot_ns
+    password = "a long enough password"
     store.topic("t").append(b"v")
     store.admin.add_user("alice", password)
     login = {
@@ -25,7 +27,8 @@ def test_a_client_knows_that_its_lock_and_its_login_have_expired(
         kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote,
         remote.share_group("g", "t") as group,
     ):
-        [record], member = group.poll(timeout=60), group._acquisitions.member
+        [record] = group.poll(timeout=60)
+        member = group._acquisitions.member
         member_id = member.member_id
         monkeypatch.setattr(clock, "boot_ns", lambda: boot_ns() + 3600 * 10**9)
         with pytest.raises(InvalidRecordStateError, match="lock expired"):

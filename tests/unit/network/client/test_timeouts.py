@@ -117,13 +117,15 @@ def wait_for_fetch(group: Any) -> None:
 
 async def topic_reads(method: str, key: object, scene: Scene) -> None:
     read = partial(getattr(scene.topic, method), key=key, until=None, timeout=TIMEOUT)
-    started, unstarted = read(), read()
+    started = read()
+    unstarted = read()
     while not (values := await first(started)):
         pass
     assert values == [b"a"]
     await scene.append(b"b")
     await scene.switch()
-    values, early = await first(started), await first(unstarted)
+    values = await first(started)
+    early = await first(unstarted)
     with pytest.raises(KafkaTimeoutError):
         await first(read())
     await scene.switch()
@@ -131,7 +133,8 @@ async def topic_reads(method: str, key: object, scene: Scene) -> None:
         values = await first(started)
     while not early:
         early = await first(unstarted)
-    assert (values, early[0]) == ([b"b"], b"a")
+    assert values == [b"b"]
+    assert early[0] == b"a"
 
 
 async def producer_waits(method: str, scene: Scene) -> None:
@@ -221,7 +224,8 @@ def test_the_table_has_every_call_with_a_timeout() -> None:
 @contextlib.contextmanager
 def silenced(server: kafkalite.Server) -> Iterator[None]:
     """Block the server's event loop. Its connections stay open, and the system accepts new ones."""
-    is_silent, resumes = threading.Event(), threading.Event()
+    is_silent = threading.Event()
+    resumes = threading.Event()
     server._loop.call_soon_threadsafe(lambda: (is_silent.set(), resumes.wait()))
     try:
         is_silent.wait()
@@ -239,7 +243,8 @@ def test_calls_keep_to_their_timeouts(
         "kafkalite.network.client.native.server.METADATA_SECONDS", 3600
     )  # so that `send` does not block
     names = calls_with_timeouts(*([kafkalite, kafkalite.tasks] if package is kafkalite else [package]))
-    rows, url = [row for row in ROWS if row[0] in names], f"kafka://{server.bootstrap}"
+    rows = [row for row in ROWS if row[0] in names]
+    url = f"kafka://{server.bootstrap}"
 
     def fail() -> None:
         outage.enter_context(silenced(server)) if fault == "silent" else server.close()
@@ -269,7 +274,8 @@ def test_calls_keep_to_their_timeouts(
 def test_short_polls_get_records_from_a_server_that_is_slower_than_each(
     cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, current = cluster.topic("t"), ServerTopics.current
+    topic = cluster.topic("t")
+    current = ServerTopics.current
 
     def slow(topics: ServerTopics, state: Any) -> Any:
         if calls.allowance() < PATIENCE:
@@ -324,7 +330,8 @@ def test_every_lookup_of_a_send_is_limited_by_max_block_ms(
         async with contextlib.AsyncExitStack() as stack:
             scene = Scene("", "", [], stack)
             store = await scene.enter(package.connect(f"kafka://{server.bootstrap}"))
-            topic, stale = await done(store.topic("t", max_message_bytes=2000)), await done(store.topic("stale"))
+            topic = await done(store.topic("t", max_message_bytes=2000))
+            stale = await done(store.topic("stale"))
             sender = await scene.enter(store.producer(transactional_id=transactional_id, max_block_ms=30_000))
             if transactional_id:
                 sender = await scene.enter(sender.transaction())
@@ -344,7 +351,8 @@ def test_every_lookup_of_a_send_is_limited_by_max_block_ms(
 def test_short_calls_recover_although_connecting_takes_longer_than_each(
     cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    link, open_leader = cluster._backend.topics._connection, connection.ClusterConnection.open_leader
+    link = cluster._backend.topics._connection
+    open_leader = connection.ClusterConnection.open_leader
 
     def slow(one: connection.ClusterConnection, deadline: Deadline) -> connection.BrokerLink:
         if min(deadline.left(), calls.allowance()) < PATIENCE:
@@ -364,7 +372,8 @@ def test_a_backlog_is_fetched_in_parts_that_a_slow_link_can_carry(
     served: kafkalite.Store, cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A batch that is larger than a part still arrives, from any partition."""
-    limits, read = set[int](), fetch._read
+    limits = set[int]()
+    read = fetch._read
     monkeypatch.setattr(fetch, "_read", lambda request, *rest: limits.add(request.max_bytes) or read(request, *rest))
     local = served.topic("t", partitions=8, max_message_bytes=8 << 20)
     sizes = [900_000] * 6 + [6 << 20] * 2
@@ -391,7 +400,9 @@ def test_a_long_request_lasts_while_its_server_responds(
     server: kafkalite.Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is sent once, however long it takes. When the server falls silent, it ends."""
-    probes, purges, compact = threading.Semaphore(0), [], kafkalite.Store.compact
+    probes = threading.Semaphore(0)
+    purges = []
+    compact = kafkalite.Store.compact
     confirms = connection.ClusterConnection._confirms
 
     def counted(*arguments: Any) -> bool:

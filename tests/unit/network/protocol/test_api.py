@@ -37,7 +37,8 @@ def test_the_header_of_api_versions_is_never_flexible(version: int) -> None:
     frame = b"".join(api_versions.API_VERSIONS.encode_response(response, version, 5))
     assert len(frame) == 4 + struct.unpack_from(">i", frame)[0]
     read = ApiVersionsResponse.decode(frame, version=version, header=True, framed=True)
-    assert (read.header.correlation_id, read.api_keys[0].max_version) == (5, 13)
+    assert read.header.correlation_id == 5
+    assert read.api_keys[0].max_version == 13
 
 
 @pytest.mark.parametrize("version", [0, 8, 9, 13])
@@ -48,12 +49,16 @@ def test_a_response_is_written_with_its_size_and_header(version: int) -> None:
     frame = b"".join(metadata.METADATA.encode_response(response, version, 5))
     assert len(frame) == 4 + struct.unpack_from(">i", frame)[0]
     read = MetadataResponse.decode(frame, version=version, header=True, framed=True)
-    assert (read.header.correlation_id, read.brokers[0].host, read.topics) == (5, "localhost", [])
+    assert read.header.correlation_id == 5
+    assert read.brokers[0].host == "localhost"
+    assert read.topics == []
 
 
 def test_the_header_of_an_api_that_is_not_known_is_read() -> None:
     header, _ = decode_header(struct.pack(">hhih", 9999, 3, 5, -1))
-    assert (header.api_key, header.api_version, header.correlation_id) == (9999, 3, 5)
+    assert header.api_key == 9999
+    assert header.api_version == 3
+    assert header.correlation_id == 5
 
 
 @pytest.mark.parametrize("frame", [b"", b"\0", struct.pack(">hhih", 3, 3, 5, 10), struct.pack(">hhih", 3, 9, 5, -1)])

@@ -112,7 +112,8 @@ class World:
 
     def step(self) -> None:
         """One event, for one host and perhaps another, and what must hold after it."""
-        host, other = self.draw.choice(self.hosts), self.draw.choice(self.hosts)
+        host = self.draw.choice(self.hosts)
+        other = self.draw.choice(self.hosts)
         events = (
             (8, self.etcd_takes_a_request), (6, self.an_answer_comes), (4, self.take_over), (11, self.meet),
             (20, self.follow), (18, self.an_ack_comes), (12, self.publish), (10, self.append), (7, self.manage),
@@ -151,7 +152,8 @@ class World:
         if self.draw.random() < 0.1:
             return
         if revision == self.revision:
-            self.record, self.revision = record, self.revision + 1
+            self.record = record
+            self.revision = self.revision + 1
         if self.draw.random() < 0.8:
             is_written = self.record.nonce == record.nonce
             self.answers.append((host, term, record.nonce, is_written, self.record, self.revision))
@@ -167,7 +169,10 @@ class World:
         if host.role == "candidate":
             host.role = "follower"
             if is_written:
-                host.role, host.epoch, host.sessions, host.reads = "leader", record.epoch, {}, []
+                host.role = "leader"
+                host.epoch = record.epoch
+                host.sessions = {}
+                host.reads = []
                 host.log.append((record.epoch, "begins"))
                 host.rules = InSync(host.copy, (), JournalEnd(len(host.log), 0), JournalEnd(host.published, 0))
         elif not is_written and record.term != host.term:
@@ -184,7 +189,9 @@ class World:
 
     def etcd_loses_its_data(self, *_: Host) -> None:
         if self.draw.random() < 0.2:
-            self.record, self.revision, self.tails = Record(0, "", 0, frozenset()), self.revision + 1, {}
+            self.record = Record(0, "", 0, frozenset())
+            self.revision = self.revision + 1
+            self.tails = {}
             if self.scenario == "founding" and self.draw.random() < 0.5:  # its data was on the same disk
                 self.set_back(self.hosts[0])
 
@@ -194,7 +201,8 @@ class World:
             return
         if not self.record.epoch or self.draw.random() < 0.05:
             epoch = max(replica.epoch for replica in self.hosts if replica is not missing)
-            record, self.tails = Record(max(epoch, self.record.epoch) + 1000, "", 0, frozenset()), {}
+            record = Record(max(epoch, self.record.epoch) + 1000, "", 0, frozenset())
+            self.tails = {}
         elif host.epoch <= self.record.epoch and host is not missing:
             if self.broken != "hosts continue with an old leader during a recovery":
                 host.restart(self.draw)
@@ -208,17 +216,20 @@ class World:
             is_longest = self.broken == "recovers the longest journal"
             copy = max(self.tails.values(), key=lambda tail: tail[1] if is_longest else tail[:2])[2]
             record = replace(self.record, in_sync=frozenset([copy]))
-        self.record, self.revision = record, self.revision + 1
+        self.record = record
+        self.revision = self.revision + 1
 
     def force(self, host: Host, _: Host) -> None:
         """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
         epoch = max(self.record.epoch, *(replica.epoch for replica in self.hosts)) + 1000
-        self.record, self.revision = Record(epoch, "", 0, frozenset([host.copy])), self.revision + 1
+        self.record = Record(epoch, "", 0, frozenset([host.copy]))
+        self.revision = self.revision + 1
         self.is_forced = True
 
     def replace(self, old: Host, _: Host) -> None:
         """`kafkalite cluster replace`. The old host knows nothing of it."""
-        record, new = self.record, len(self.hosts)
+        record = self.record
+        new = len(self.hosts)
         rest = frozenset(copy for copy in record.in_sync if not copy.startswith(f"{old.number}:"))
         is_needed = len(rest) < MIN_IN_SYNC and self.broken != "replaces a host that is needed"
         if old.number not in record.machines or is_needed or new > MAX_MACHINES - 1:
@@ -240,7 +251,8 @@ class World:
         if not has_epochs and len(self.published) > 1:  # all disks were lost: no rule can help
             return
         if not has_epochs or self.broken == "founds a cluster without asking its peers":
-            host.role, host.revision = "candidate", self.revision
+            host.role = "candidate"
+            host.revision = self.revision
             self.ask(host, Record(1, host.copy, host.term, frozenset([host.copy])))
 
     def time_out(self, host: Host, _: Host) -> None:
@@ -262,7 +274,9 @@ class World:
         rest = after_takeover(host.copy, record.leader, sorted(allowed))
         if host.role == "follower" and rest is not None and record.epoch >= host.epoch:
             in_sync = frozenset(rest)
-            host.session, host.role, host.revision = None, "candidate", self.revision
+            host.session = None
+            host.role = "candidate"
+            host.revision = self.revision
             self.ask(host, replace(record, epoch=record.epoch + 1, leader=host.copy, term=host.term, in_sync=in_sync))
 
     def meet(self, host: Host, other: Host) -> None:
@@ -274,7 +288,8 @@ class World:
         if host.record.epoch < other.epoch:
             host.role = "follower" if self.draw.random() < 0.5 else host.role
             return
-        other.role, other.epoch = "follower", host.record.epoch
+        other.role = "follower"
+        other.epoch = host.record.epoch
         pairs = zip(host.log, other.log, strict=False)
         common = next(
             (at for at, (first_entry, second_entry) in enumerate(pairs) if first_entry != second_entry),
@@ -356,7 +371,9 @@ class World:
         """Any replica may seem late, or to have caught up."""
         if host.role != "leader" or host.record is None:
             return
-        rules, initial_end, before = host.rules, host.rules.initial_end, set(host.rules.waits_for)
+        rules = host.rules
+        initial_end = host.rules.initial_end
+        before = set(host.rules.waits_for)
         late = [copy for copy in sorted(before - {host.copy}) if self.draw.random() < 0.3]
         caught_up = [copy for _, copy in host.sessions.values() if copy not in late and self.draw.random() < 0.6]
         if self.broken == "adds without what it found":
@@ -411,7 +428,8 @@ class TimedWorld(World):
 
     def settle(self) -> bool:
         """Break some links, and let time pass; return whether progress was required."""
-        draw, numbers = self.draw, range(len(self.hosts))
+        draw = self.draw
+        numbers = range(len(self.hosts))
         pairs = list(itertools.permutations(numbers, 2))
         now = 0.0
         self.connects = {pair for pair in pairs if draw.random() < 0.7}
@@ -428,7 +446,9 @@ class TimedWorld(World):
         self.began: dict[tuple[float, int], float] = {}
         rates = [draw.uniform(0.9, 1.1) for _ in numbers]
         self.clock = lambda host: 1000 * host.number + rates[host.number] * now
-        self.requests, self.answers, self.acks = [], [], []
+        self.requests = []
+        self.answers = []
+        self.acks = []
         for host in self.hosts:
             if host.role == "candidate":
                 host.restart(draw)
@@ -453,7 +473,8 @@ class TimedWorld(World):
         while self.requests and host.number in self.reach_etcd:
             revision, record, number, term = self.requests.pop()
             if revision == self.revision:
-                self.record, self.revision = record, self.revision + 1
+                self.record = record
+                self.revision = self.revision + 1
             self.answers.append((number, term, record.nonce, self.record is record, self.record, self.revision))
             self.an_answer_comes()
         self.requests.clear()
@@ -464,7 +485,8 @@ class TimedWorld(World):
         return self.watches[host.number].heard_epoch(self.clock(host), LEADER_TIMEOUT)
 
     def watch(self, host: Host, _: float) -> None:
-        watch, now = self.watches[host.number], self.clock(host)
+        watch = self.watches[host.number]
+        now = self.clock(host)
         record = LeadershipRecord(self.record.epoch, self.record.leader, sorted(self.record.in_sync), "", "")
         if host.number not in self.reach_etcd or not watch.is_due(host.copy, record, now, LEADER_TIMEOUT):
             return

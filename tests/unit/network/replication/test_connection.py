@@ -49,7 +49,9 @@ def test_a_sender_hears_progress_while_its_buffer_is_full(pair: Pair) -> None:
         is_equal = follower.receive().body == body
     follower.send(Message(PROGRESS))
     follower.send(Message(ACK))
-    assert (is_equal, leader.receive().kind, heard.call_count >= 2) == (True, ACK, True)
+    assert is_equal is True
+    assert leader.receive().kind == ACK
+    assert heard.call_count >= 2
 
 
 def test_a_long_message_is_sent_in_parts(pair: Pair) -> None:
@@ -78,7 +80,8 @@ def test_a_long_message_is_reported_only_to_a_leader_that_knows_progress(
     manual_clock.jump(1)
     leader.socket.sendall(b"a part")
     follower.on_progress = heard = Mock()
-    assert (follower.read(100), heard.call_count) == (b"a part", 1)
+    assert follower.read(100) == b"a part"
+    assert heard.call_count == 1
     follower.send(Message(ACK))
     with contextlib.closing(leader):
         assert leader.receive().kind == first_answer

@@ -129,9 +129,11 @@ def test_a_leader_whose_link_flaps_counts_as_silent_until_it_is_steady() -> None
     watch = LeaderWatch()
     for now in 100, 102, 102.5, 103, 105, 105.5:
         watch.hear(7, now, 3)
-    assert (watch.is_due("b", RECORD, 105.5, 3), watch.heard_epoch(105.5, 3)) == (True, 0)
+    assert watch.is_due("b", RECORD, 105.5, 3) is True
+    assert watch.heard_epoch(105.5, 3) == 0
     watch.hear(7, 106.5, 3)
-    assert (watch.is_due("b", RECORD, 106.5, 3), watch.heard_epoch(106.5, 3)) == (False, 7)
+    assert watch.is_due("b", RECORD, 106.5, 3) is False
+    assert watch.heard_epoch(106.5, 3) == 7
 
 
 def test_a_leader_that_has_stepped_down_needs_no_answer() -> None:

@@ -13,4 +13,5 @@ def test_rules_hold() -> None:
 @pytest.mark.slow
 def test_a_connected_majority_accepts_appends_within_a_bounded_time() -> None:
     required, stalled = stalls("", 100)
-    assert (required > 50, stalled) == (True, 0)
+    assert required > 50
+    assert stalled == 0

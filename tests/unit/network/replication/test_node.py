@@ -281,7 +281,8 @@ def test_a_slow_follower_step_does_not_count_toward_the_leader_timeout(
 
 def test_a_refused_backup_shows_in_the_status_and_fails_no_health_check(node: ReplicationNode) -> None:
     node.backup_problem = lambda: "refused"
-    assert (node.status()["problem"], node.failure()) == ("refused", "")
+    assert node.status()["problem"] == "refused"
+    assert node.failure() == ""
 
 
 def test_a_deposed_leader_does_not_replace_a_copy(node: ReplicationNode) -> None:
@@ -298,7 +299,8 @@ def test_an_idle_leader_that_reaches_nobody_steps_down(node: ReplicationNode, ma
     assert _brokers(node).leader == 1
     manual_clock.jump(HOUR)
     until(lambda: node.leader is None)
-    assert (_brokers(node).leader, _brokers(node).is_isolated) == (-1, True)
+    assert _brokers(node).leader == -1
+    assert _brokers(node).is_isolated is True
 
 
 def test_a_leader_that_reaches_a_follower_is_not_isolated(node: ReplicationNode, manual_clock: ManualClock) -> None:
@@ -317,7 +319,8 @@ def test_a_follower_without_etcd_names_the_leader_that_it_follows(
     node.record = LeadershipRecord(1, "b:1", ["a:1", "b:1"], "", store)
     peer.send(Message(HELLO, 2, body=json_body(versions=own_versions(), leader="c:1", store=store)))
     assert peer.receive().kind == TAIL
-    assert (_brokers(node).leader, _brokers(node).epoch) == (3, 2)
+    assert _brokers(node).leader == 3
+    assert _brokers(node).epoch == 2
 
 
 def test_damaged_bytes_from_the_leader_do_not_cost_the_follower_its_copy(
@@ -353,13 +356,15 @@ def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
     lead(node)
     until(lambda: node.is_leading)
     assert node.leader is not None
-    leader, ends = node.leader, []
+    leader = node.leader
+    ends = []
     for number, name in enumerate(("freed", "kept", "freed", "kept"), 1):
         store.topic(name, max_message_bytes=1 << 24).append(random.randbytes(segment.FIRST_SIZE * 2**number // 3))
         ends.append(leader.rules.end)
     assert len({segment.number_of(end.position) for end in ends}) == 4
     store.topic("freed").delete_records({0: 2})
-    peer, era = leader.peers[0], leader.record.epoch
+    peer = leader.peers[0]
+    era = leader.record.epoch
     cases = [
         (JournalEnd(segment.position_of(1, segment.HEADER_SIZE), 1), 0, False),
         (JournalEnd(ends[2].position - 64, 1), era, False),
@@ -374,10 +379,14 @@ def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
 def test_an_incompatible_leader_is_refused_before_its_epoch_is_promised(
     node: ReplicationNode, peer: ReplicationConnection, caplog: pytest.LogCaptureFixture
 ) -> None:
-    store, versions = node.engine.journal.store_id.hex(), own_versions() | {"format": 3}
+    store = node.engine.journal.store_id.hex()
+    versions = own_versions() | {"format": 3}
     peer.send(Message(HELLO, 1, body=json_body(leader="b:1", store=store, versions=versions)))
     answer = peer.receive()
-    assert (answer.kind, answer.epoch, answer.json, node.epoch) == (REFUSED, 0, {"versions": own_versions()}, 0)
+    assert answer.kind == REFUSED
+    assert answer.epoch == 0
+    assert answer.json == {"versions": own_versions()}
+    assert node.epoch == 0
     until(lambda: "upgrade host a" in caplog.text)
 
 
@@ -420,7 +429,8 @@ def followers(node: ReplicationNode, monkeypatch: pytest.MonkeyPatch) -> Iterato
     with contextlib.ExitStack() as stack:
         ports = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in "bc"}
         moved = {name: ClusterMember(name, "127.0.0.1", port.getsockname()[1] - 1) for name, port in ports.items()}
-        node.members, connections = {**node.members, **moved}, []
+        node.members = {**node.members, **moved}
+        connections = []
         take_over(node)
         assert node.leader is not None
         for name, port in ports.items():
@@ -538,7 +548,8 @@ def test_an_outage_of_etcd_logs_one_line(
 
 def report_progress(leader: Leader, number: int, follower: ReplicationConnection) -> None:
     """Return when the leader has taken it. `until` would run the cleaner, which waits for the commit."""
-    peer, is_heard = leader.peers[number], threading.Event()
+    peer = leader.peers[number]
+    is_heard = threading.Event()
     assert peer.connection is not None
     peer.connection.on_progress = lambda: (peer._record_progress(), is_heard.set())  # type: ignore[func-returns-value]
     follower.send(Message(PROGRESS))

@@ -41,7 +41,8 @@ def test_unauthenticated_connections_evict_each_other_and_no_host() -> None:
 
 
 def test_a_greeting_gets_no_more_time_for_making_progress(manual_clock: ManualClock) -> None:
-    listening, is_served = socket.create_server(("127.0.0.1", 0)), threading.Event()
+    listening = socket.create_server(("127.0.0.1", 0))
+    is_served = threading.Event()
     with (
         contextlib.closing(Port(listening, None, 3600, lambda *_: is_served.set())) as port,
         socket.create_connection(listening.getsockname(), 60) as slow,

@@ -13,7 +13,8 @@ from kafkalite.network.replication.recovery import recover
 
 def test_hosts_with_different_stores_are_not_mixed(monkeypatch: pytest.MonkeyPatch) -> None:
     """One of them may have lost its disk together with etcd, and begun a new cluster."""
-    etcd, members = Mock(), parse_peers("a=h1,b=h2,c=h3")
+    etcd = Mock()
+    members = parse_peers("a=h1,b=h2,c=h3")
     etcd.get.return_value = [VersionedValue(None, 0)]
     answers = iter({"copy": f"{name}:1", "store": "new" if name == "a" else "old", "epoch": 1} for name in "abc")
     monkeypatch.setattr(recovery, "request_status", lambda _: next(answers))

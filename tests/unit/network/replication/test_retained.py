@@ -121,7 +121,10 @@ def at_step(step: str, action: Action) -> Iterator[None]:
 def test_a_copy_with_a_cleaning_after_each_segment_equals_the_model(
     work: Workload, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copy: Any
 ) -> None:
-    model, before, oldest, release = work.model, work.numbers(), [], retained.RetainedJournal.release_oldest
+    model = work.model
+    before = work.numbers()
+    oldest = []
+    release = retained.RetainedJournal.release_oldest
 
     def release_and_clean(journal: retained.RetainedJournal) -> None:
         release(journal)
@@ -216,7 +219,8 @@ def test_a_host_refuses_an_evicted_copy(work: Workload, tmp_path: Path) -> None:
 
 
 def test_a_replica_that_catches_up_retains_only_what_it_lacks(work: Workload) -> None:
-    retention, numbers = leader._Retention(work.engine), work.numbers()
+    retention = leader._Retention(work.engine)
+    numbers = work.numbers()
     retention.begin(segment.position_of(numbers[1], 100), 0)
     work.append(8, keeps=1)
     for first in numbers[1:4]:

@@ -34,7 +34,8 @@ def test_a_key_instead_of_its_path_is_not_quoted(monkeypatch: pytest.MonkeyPatch
 
 
 def test_the_certificate_never_includes_the_key(tmp_path: Path) -> None:
-    secret, certificate = Secret.__new__(Secret), f"{BEGIN}\nAA==\n-----END CERTIFICATE-----\n"
+    secret = Secret.__new__(Secret)
+    certificate = f"{BEGIN}\nAA==\n-----END CERTIFICATE-----\n"
     secret.path = tmp_path / "cluster.pem"
     secret.path.write_text(certificate + KEY + certificate)
     assert secret.certificate == 2 * certificate

@@ -31,4 +31,5 @@ def test_status(monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any], in_syn
     monkeypatch.setattr(cluster, "request_cluster_status", lambda *_: answers)
     result = CliRunner().invoke(cluster.status, ["127.0.0.1", "--json"], catch_exceptions=False)
     rows = [json.loads(line) for line in result.stdout.splitlines()]
-    assert ("".join(row["host"] for row in rows if row["in_sync"]), result.exit_code) == (in_sync, status)
+    assert "".join(row["host"] for row in rows if row["in_sync"]) == in_sync
+    assert result.exit_code == status

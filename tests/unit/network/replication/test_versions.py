@@ -63,7 +63,9 @@ def replaced(monkeypatch: pytest.MonkeyPatch, peers: str, in_sync: str, changes:
 def test_one_write_moves_the_host_and_removes_its_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     replaced(monkeypatch, NEW_PEERS, "abc", {"b": {}}, etcd := Mock())
     (((_, previous, value), _),) = etcd.replace.call_args_list
-    assert (previous.revision, value["in_sync"], value["moved"]) == (7, ["a:1", "c:1"], {"b": ["new", 9092]})
+    assert previous.revision == 7
+    assert value["in_sync"] == ["a:1", "c:1"]
+    assert value["moved"] == {"b": ["new", 9092]}
 
 
 @pytest.mark.parametrize(

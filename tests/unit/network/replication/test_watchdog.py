@@ -68,7 +68,8 @@ def test_an_idle_replica_writes_nothing_until_a_commit_fails(
 def test_a_flush_that_hangs(
     store: kafkalite.Store, watchdog: Watchdog, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hangs, continues = threading.Event(), threading.Event()
+    hangs = threading.Event()
+    continues = threading.Event()
 
     def hang(step: str) -> None:
         if step == "flush":
@@ -80,7 +81,8 @@ def test_a_flush_that_hangs(
     topic.append(b"x")
     assert hangs.wait(60)
     manual_clock.jump(STALL_SECONDS * 0.6)
-    assert (watchdog.problem, watchdog.could_lead) == ("", False)
+    assert watchdog.problem == ""
+    assert watchdog.could_lead is False
     manual_clock.jump(STALL_SECONDS * 0.6)
     assert "hang" in watchdog.problem
     watchdog.record_progress()  # as while a commit holds the locks, and waits for a follower

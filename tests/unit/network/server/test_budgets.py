@@ -49,7 +49,8 @@ class Decoded(NamedTuple):
 @pytest.fixture
 def decoded(store: Store, monkeypatch: pytest.MonkeyPatch) -> list[Decoded]:
     """The payloads that are decompressed, and whether that thread held WRITE."""
-    decodings, decompress = list[Decoded](), compression.decompress
+    decodings = list[Decoded]()
+    decompress = compression.decompress
     write: Any = engine_of(store).locks.write.threads
 
     def recorded(codec: int, *arguments: Any) -> bytes | memoryview:
@@ -163,7 +164,9 @@ def test_a_page_of_a_key_counts_the_names_of_headers(store: Store, client: WireC
 def test_the_event_loop_leaves_a_large_conversion_to_a_thread(
     store: Store, client: WireClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic, pack, loops = store.topic("t", compression_type="zstd"), kafka_v2.pack, list[object]()
+    topic = store.topic("t", compression_type="zstd")
+    pack = kafka_v2.pack
+    loops = list[object]()
 
     async def append_instead(*_: object) -> None:
         topic.append(LARGE)
@@ -269,7 +272,8 @@ def test_a_mass_rejection_takes_several_commits_and_keeps_its_messages(
     store: Store, client: WireClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.topic("t").append_many([b"%d" % number for number in range(9)])
-    letters, exchange = store.topic("letters"), joined(client, "letters")
+    letters = store.topic("letters")
+    exchange = joined(client, "letters")
     exchange(max_records=9)
     monkeypatch.setattr(member, "MAX_LETTERS_PER_COMMIT", 2)
     monkeypatch.setattr(limits, "READ_ENTRIES", 1)

@@ -52,7 +52,8 @@ def call(client: WireClient, store: kafkalite.Store, api_name: str) -> set[int]:
 def test_every_listed_api_returns_the_error_and_changes_nothing(
     server: ControlledServer, client: WireClient, kafkalite_store: kafkalite.Store
 ) -> None:
-    before, outcomes = engine_of(kafkalite_store).positions(), {}
+    before = engine_of(kafkalite_store).positions()
+    outcomes = {}
     without_session = [api for api in TOPIC_APIS if not api.startswith("Share")]
     for api, topic in [*((api, None) for api in ERROR_APIS), *((api, "t") for api in without_session)]:
         fault = server.fail(api, INJECTED, topic=topic)
@@ -105,7 +106,8 @@ def test_a_delay_holds_up_only_its_connection(server: ControlledServer, client: 
     client.send(PRODUCE, produce_request("t", sent(b"v")), BY_NAME)
     with WireClient(server.host, server.port) as other:
         until(lambda: fetch(other, "t", 0).high_watermark == 1)
-    assert (fault.count, select.select([client.socket], [], [], 0)[0]) == (1, [])
+    assert fault.count == 1
+    assert select.select([client.socket], [], [], 0)[0] == []
     server.disconnect()
     with pytest.raises((ConnectionError, EOFError)):
         client.receive(PRODUCE, BY_NAME)
@@ -120,13 +122,15 @@ def test_a_restart_keeps_the_address_the_records_and_the_faults(server: Controll
     server.start()
     server.restart()
     with WireClient(server.host, server.port) as again:
-        assert (fetch(again, "t", 0).error_code, fetch(again, "t", 0).high_watermark) == (INJECTED, 1)
+        assert fetch(again, "t", 0).error_code == INJECTED
+        assert fetch(again, "t", 0).high_watermark == 1
 
 
 def test_the_clock_advances_until_the_server_is_closed(
     server: ControlledServer, kafkalite_store: kafkalite.Store
 ) -> None:
-    topic, before_ms = kafkalite_store.topic("short", retention_ms=60_000), clock.now_ms()
+    topic = kafkalite_store.topic("short", retention_ms=60_000)
+    before_ms = clock.now_ms()
     topic.append(b"old")
     server.advance_clock(40)
     topic.append(b"new")

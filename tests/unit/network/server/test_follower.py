@@ -62,7 +62,9 @@ def follower(store: kafkalite.Store, replica: kafkalite.Store) -> Iterator[WireC
 
 def test_a_topic_is_created_through_a_follower(store: kafkalite.Store, follower: WireClient) -> None:
     (topic,) = follower.call(METADATA, NEW_TOPIC).topics
-    assert (topic.error_code, topic.partitions[0].leader_id, store.topics()) == (0, 1, ["new"])
+    assert topic.error_code == 0
+    assert topic.partitions[0].leader_id == 1
+    assert store.topics() == ["new"]
 
 
 def test_settings_are_changed_through_a_follower(store: kafkalite.Store, follower: WireClient) -> None:
@@ -93,7 +95,8 @@ def test_an_isolated_broker_names_no_leader_and_sends_its_clients_elsewhere(stor
     with served(store, Replication(False, lambda: isolated)) as server:
         with WireClient(server.host, server.port) as client:
             response = client.call(METADATA, MetadataRequest(topics=None))
-            assert (len(response.brokers), response.topics[0].partitions[0].error_code) == (2, LEADER_NOT_AVAILABLE)
+            assert len(response.brokers) == 2
+            assert response.topics[0].partitions[0].error_code == LEADER_NOT_AVAILABLE
             assert client.socket.recv(1) == b""
         with WireClient(server.host, server.port) as client:
             response = client.call(FIND_COORDINATOR, FindCoordinatorRequest(coordinator_keys=["g"]))
@@ -134,4 +137,5 @@ def test_batches_after_one_that_could_not_be_replicated_get_the_same_error(
 @pytest.mark.parametrize("api", [COMMIT, LOOKUP, ADMIN], ids=lambda api: api.request.__name__)
 def test_a_follower_refuses_the_extension_apis(follower: WireClient, api: Api) -> None:
     failure = follower.call(api, request_of(api.request, 0, NO_UUID)).failure
-    assert (failure.error_code, failure.error_class) == (NotLeaderError.code, "NotLeaderError")
+    assert failure.error_code == NotLeaderError.code
+    assert failure.error_class == "NotLeaderError"

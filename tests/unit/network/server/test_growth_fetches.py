@@ -57,7 +57,8 @@ def test_a_fetch_gets_a_record_whose_writer_woke_nobody(
 def test_an_unchanged_offset_is_written_only_to_renew_its_time(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    engine, partition = engine_of(store), kafkalite.TopicPartition(store.topic("t").name, 0)
+    engine = engine_of(store)
+    partition = kafkalite.TopicPartition(store.topic("t").name, 0)
 
     now_ms = clock.now_ms()
     monkeypatch.setattr(clock, "now_ms", lambda: now_ms)

@@ -69,7 +69,8 @@ def test_a_subscription_has_a_size_limit(client: WireClient, request_: Callable[
         request = request_(group_id="g", member_id="m", member_epoch=0, subscribed_topic_names=names)
         return int(client.call(api, request).error_code)
 
-    assert (code(100_000), code(1_000)) == (42, 0)
+    assert code(100_000) == 42
+    assert code(1_000) == 0
 
 
 def test_a_damaged_request_does_no_harm(server: Server, seed: int) -> None:

@@ -132,8 +132,11 @@ def test_the_batches_of_a_request_share_a_budget(store: kafkalite.Store, client:
 
 
 def test_fetching_a_long_transaction_is_linear(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    count, reads, read_batch = 50, list[None](), batch_reads.read
-    logs, topic = PartitionLogs(engine_of(store)), store.topic("t")._state
+    count = 50
+    reads = list[None]()
+    read_batch = batch_reads.read
+    logs = PartitionLogs(engine_of(store))
+    topic = store.topic("t")._state
     claimed = logs.transactions.claim("x", 900_000, None)
     fields = {"producer_id": claimed.producer_id, "producer_epoch": claimed.epoch, "attributes": envelope.TRANSACTIONAL}
     logs.append([ProducedBatch(topic, 0, sent(b"v", base_sequence=n, **fields), "x", True) for n in range(count)])

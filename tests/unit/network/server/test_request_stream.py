@@ -23,7 +23,9 @@ class Peer:
     def __init__(self, *, is_trusted: bool = True) -> None:
         self.stream = RequestStream(LARGE, 600, Buffers(LARGE), Mock())
         self.stream.is_trusted = is_trusted
-        self.now, self.unsent = int(self.stream._connected_at), 0  # a fraction is rounded at each power of two
+        # A fraction is rounded at each power of two.
+        self.now = int(self.stream._connected_at)
+        self.unsent = 0
         self.stream._loop = Mock(time=lambda: self.now, create_future=asyncio.get_running_loop().create_future)
         self.requests: list[int] = []
 
@@ -41,7 +43,8 @@ class Peer:
     def send(self, data: bytes) -> None:
         while data:
             buffer = self.stream.get_buffer(-1)
-            part, data = data[: len(buffer)], data[len(buffer) :]
+            part = data[: len(buffer)]
+            data = data[len(buffer) :]
             buffer[: len(part)] = part
             self.stream.buffer_updated(len(part))
 
@@ -112,8 +115,11 @@ async def test_the_deadline_of_a_login_is_absolute() -> None:
 
 @in_loop
 async def test_an_unread_response_counts_with_tls_too() -> None:
-    authority, loop, peer = trustme.CA(), asyncio.get_running_loop(), Peer()
-    server, client = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context()
+    authority = trustme.CA()
+    loop = asyncio.get_running_loop()
+    peer = Peer()
+    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    client = ssl.create_default_context()
     authority.issue_cert("localhost").configure_cert(server)
     authority.configure_trust(client)
     ours, theirs = socket.socketpair()

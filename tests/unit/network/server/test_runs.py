@@ -42,7 +42,8 @@ def test_fetches_get_the_records_of_a_mixed_log_within_their_limit(store: Store,
     while batches := (fetched := fetch(store, offset, max_bytes)).batches:
         assert sum(map(len, batches)) <= max_bytes or (len(batches), fetched.joined) == (1, 0)
         for header, columns in map(batch.decode, batches):
-            assert (header.magic, header.base_offset) == (envelope.MAGIC_V2, offset)
+            assert header.magic == envelope.MAGIC_V2
+            assert header.base_offset == offset
             assert header.max_timestamp == max(columns.timestamps_ms)
             assert header.is_transactional == (header.producer_id == 7)
             offset = header.last_offset + 1

@@ -26,7 +26,8 @@ def test_a_path_is_opened_and_closed_again(tmp_path: Path) -> None:
     path = tmp_path / "shop.klite"
     with kafkalite.serve(path, port=0) as server, WireClient(server.host, server.port) as client:
         client.call(METADATA, MetadataRequest(topics=None))
-        assert (server.connection_count, server.request_count) == (1, 1)
+        assert server.connection_count == 1
+        assert server.request_count == 1
     assert not is_open(server)
     server.close()
     with kafkalite.connect(path, create=False) as store:
@@ -58,7 +59,8 @@ def test_the_server_listens_on_loopback_by_default(tmp_path: Path) -> None:
         assert server.bootstrap == f"127.0.0.1:{server.port}"
         with WireClient("127.0.0.1", server.port) as client:
             (broker,) = client.call(METADATA, MetadataRequest(topics=None)).brokers
-            assert (broker.host, broker.port) == ("example.com", 9093)
+            assert broker.host == "example.com"
+            assert broker.port == 9093
     with pytest.raises(ConfigError, match="host:port"):
         kafkalite.serve(tmp_path / "shop.klite", port=0, advertised_listeners="example.com")
 
@@ -94,7 +96,9 @@ def test_shutdown_answers_received_requests_and_cancels_waits(store: kafkalite.S
 def test_the_server_lock_is_held_until_the_groups_are_written(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writing, may_end, was_server = threading.Event(), threading.Event(), []
+    writing = threading.Event()
+    may_end = threading.Event()
+    was_server = []
 
     def write(_: ClassicGroups, _step: object) -> list[ClassicResponse]:
         thread = threading.current_thread()

@@ -46,7 +46,8 @@ def cleaned_until(path: Path, step: int) -> list[str]:
     """A store with much to be cleaned, whose cleaner is killed at a step; returns the steps that it took."""
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
         store.topic("gone")
-        kept, topic = store.topic("kept"), store.topic("t", retention_bytes=len(VALUE))
+        kept = store.topic("kept")
+        topic = store.topic("t", retention_bytes=len(VALUE))
         fill(store.topic("gone"), 6)
         fill(topic, 6)
         kept.append(b"1")

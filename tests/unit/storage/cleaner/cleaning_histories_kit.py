@@ -54,7 +54,8 @@ class History:
         self.added(name, self.store.topic(name).append(value, key=key).offset, [(key, value)])
 
     def append_many(self) -> None:
-        name, records = self.draw.choice(list(self.written)), [self.record() for _ in range(self.draw.randrange(1, 20))]
+        name = self.draw.choice(list(self.written))
+        records = [self.record() for _ in range(self.draw.randrange(1, 20))]
         keys, values = zip(*records, strict=True)
         self.added(name, self.store.topic(name).append_many(values, keys=keys)[0].start, records)
 
@@ -119,7 +120,8 @@ class History:
         report = self.store.check()
         assert report.ok, report
         for name, written in self.written.items():
-            topic, start = self.store.topic(name), self.starts[name]
+            topic = self.store.topic(name)
+            start = self.starts[name]
             actual = [(record.offset, record.key, record.value) for record in topic.read()]
             expected = [record for record in written if record[0] >= start and record[0] not in self.deleted[name]]
             for key in {key for _, key, _ in written}:
@@ -131,7 +133,8 @@ class History:
             assert ends == {0: len(written)}
             if name == "keyed":
                 assert set(actual) <= set(expected)
-                actual, expected = latest(actual), latest(expected)
+                actual = latest(actual)
+                expected = latest(expected)
             assert actual == expected
 
 

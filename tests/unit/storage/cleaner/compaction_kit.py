@@ -25,7 +25,8 @@ def kept(store: kafkalite.Store, name: str = "t") -> Kept:
 
 def write(store: kafkalite.Store, seed: int, count: int = 300) -> None:
     """Records of twenty keys, singly and many at once, deletions among them; a producer on the wire as well."""
-    draw, topic = random.Random(seed), store.topic("t", create=False)
+    draw = random.Random(seed)
+    topic = store.topic("t", create=False)
     for number in range(count):
         values = [draw.choice((None, b"%d " % number * draw.randrange(50))) for _ in range(draw.choice((1, 1, 9)))]
         topic.append_many(values, keys=[b"%d" % draw.randrange(20) for _ in values])
@@ -45,7 +46,8 @@ def compacted_until(path: Path, step: int) -> tuple[list[str], Kept]:
     write(store, 1, 40)
     clean(store)
     write(store, 2, 40)
-    expected, fault = kept(store), Fault(step)
+    expected = kept(store)
+    fault = Fault(step)
     try:
         with fault:
             clean(store)

@@ -13,7 +13,8 @@ from kafkalite.system import clock
 def fill(topic: Topic[Any, Any], count: int, size: int = 100) -> None:
     for number in range(count):
         value = None if number % 11 == 3 else b"%*d" % (size, number)
-        key, headers = None if number % 13 == 4 else b"%d" % (number % 5), {"n": b"v"} if number % 3 else {}
+        key = None if number % 13 == 4 else b"%d" % (number % 5)
+        headers = {"n": b"v"} if number % 3 else {}
         topic.append(value, key=key, headers=headers, timestamp_ms=clock.now_ms() - number * 7 % 50)
 
 

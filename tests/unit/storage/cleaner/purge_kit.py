@@ -23,7 +23,8 @@ def text(word: str, size: int = 200) -> bytes:
 
 def remove_in_every_way(store: Store, **settings: Any) -> None:
     """Leave removed records between others. A scheduled one is delivered at once, and another one stays pending."""
-    kept, gone = store.topic("kept", **settings), store.topic("gone", **settings)
+    kept = store.topic("kept", **settings)
+    gone = store.topic("gone", **settings)
     trimmed = store.topic("trimmed", key_index=True, **settings)
     table = store.topic("table", cleanup_policy="compact", key_index=True, **settings)
     for number in range(3):

@@ -97,7 +97,8 @@ def test_deleted_records_are_unreadable_and_offsets_continue(path: Path, open_st
     following = iter(topic.read(0))
     assert next(following).offset == 0
     topic.delete_records({0: 5, 1: 0})
-    assert (topic.beginning_offsets(), topic.end_offsets()) == ({0: 5, 1: 0}, {0: 6, 1: 0})
+    assert topic.beginning_offsets() == {0: 5, 1: 0}
+    assert topic.end_offsets() == {0: 6, 1: 0}
     assert [record.offset for record in topic.read(0)] == [5]
     with pytest.raises(OffsetOutOfRangeError):
         topic.read(0, start=4)
@@ -162,7 +163,8 @@ def test_segments_without_live_batches_are_freed_and_the_rest_is_the_same_after_
     path: Path, open_store: Open, tmp_path: Path
 ) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
-    kept, topic = store.topic("kept"), store.topic("t")
+    kept = store.topic("kept")
+    topic = store.topic("t")
     fill(topic, 12)
     kept.append(b"1")
     fill(topic, 12)
@@ -171,7 +173,8 @@ def test_segments_without_live_batches_are_freed_and_the_rest_is_the_same_after_
     assert used(path) < 3 * SEGMENT_BYTES + 8 * segment.UNIT, "one for the record that is kept, the last, and the next"
     assert store.check().ok
     with kafkalite.connect(copied(path, tmp_path, "copy")) as again:
-        assert (values(again, "kept"), again.topic("t").beginning_offsets()) == ([b"1"], {0: 24})
+        assert values(again, "kept") == [b"1"]
+        assert again.topic("t").beginning_offsets() == {0: 24}
         assert again.topic("t").append(b"").offset == 24
         assert again.check().ok
 
@@ -195,7 +198,8 @@ def test_deleted_topic_and_old_internal_records_pin_no_segment(path: Path, open_
     resolve(path).index.unlink()
     again = open_store(path)
     assert again.topics() == ["other", "t"]
-    assert (again.topic("other").partition_count, again.topic("other").settings["retention_bytes"]) == (3, 77)
+    assert again.topic("other").partition_count == 3
+    assert again.topic("other").settings["retention_bytes"] == 77
     assert [group.group_id for group in again.admin.groups()] == ["g"]
     assert again.topic("t").append(b"").offset == 0
 
@@ -305,8 +309,10 @@ def full_above(most: int) -> Callable[[int, int, int], None]:
 
 def test_readers_and_writers_continue_during_cleaning(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=SEGMENT_BYTES, durability="interval")
-    topic, kept = store.topic("t", retention_bytes=3 * len(VALUE)), store.topic("kept")
-    done, errors = threading.Event(), []
+    topic = store.topic("t", retention_bytes=3 * len(VALUE))
+    kept = store.topic("kept")
+    done = threading.Event()
+    errors = []
 
     def read() -> None:
         offset = 0
@@ -378,7 +384,8 @@ def test_idle_producer_ids_expire_in_an_emptied_log(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock
 ) -> None:
     store = open_store(tmp_path / "s.klite", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=1000)
-    topic, filler = store.topic("t"), store.topic("filler")
+    topic = store.topic("t")
+    filler = store.topic("filler")
     engine_of(store).commit(
         append(b"x", log_id=LOG, producer_id=1, producer_epoch=0, base_sequence=0, base_timestamp=clock.now_ms())
     )
@@ -436,7 +443,8 @@ def test_the_background_thread_cleans(open_store: Open, tmp_path: Path, manual_c
             kafkalite.connect(store.path).close()  # another handle does not postpone the cleaning
             assert topic.beginning_offsets() == {0: count - 1}
             manual_clock.advance(0.001)
-            assert (topic.beginning_offsets(), runs.call_count) == ({0: count}, count)
+            assert topic.beginning_offsets() == {0: count}
+            assert runs.call_count == count
             topic.append(b"b")
 
 
@@ -456,7 +464,8 @@ def test_a_topic_that_tunes_its_compaction_is_checked_as_often_as_in_kafka(
     open_store: Open, tmp_path: Path, manual_clock: ManualClock, settings: dict[str, Any], left: list[Any]
 ) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
-    topic, other = store.topic("t", cleanup_policy="compact", config=settings), store.topic("u", retention_ms=0)
+    topic = store.topic("t", cleanup_policy="compact", config=settings)
+    other = store.topic("u", retention_ms=0)
     other.append(b"old")
     for key, value in ((b"a", b"1"), (b"a", b"2"), (b"b", None)):
         topic.append(value, key=key)
@@ -550,7 +559,8 @@ def test_store_that_grows_is_cleaned_early(open_store: Open, tmp_path: Path, man
 
 def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(open_store: Open, path: Path) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES)
-    topic, filler = store.topic("t"), store.topic("filler")
+    topic = store.topic("t")
+    filler = store.topic("filler")
     store.topic("kept").append(b"keeps the first segment")
     fields = {"producer_id": 7, "producer_epoch": 0}
     engine_of(store).commit(append(b"0", base_sequence=0, **fields))

@@ -108,7 +108,9 @@ def test_the_latest_record_of_each_key_stays_under_its_offset() -> None:
     assert log.compact() == 3
     assert log.records() == [(1, 1, b"b", b"2"), (2, 1, None, b"x"), (4, 9, b"c", b"4"), (5, 9, b"a", b"5")]
     (stored,) = log.read()
-    assert (stored.envelope.base_offset, stored.envelope.last_offset, stored.envelope.max_timestamp) == (0, 5, 9)
+    assert stored.envelope.base_offset == 0
+    assert stored.envelope.last_offset == 5
+    assert stored.envelope.max_timestamp == 9
     assert log.compact() == 0, "nothing is left to do"
 
 
@@ -129,7 +131,8 @@ def test_tombstone_is_removed_after_its_delete_horizon() -> None:
 
 
 def test_transactions_become_plain_records_once_they_are_decided() -> None:
-    log, wire = Log(), {"producer_id": 7, "producer_epoch": 0, "attributes": TRANSACTIONAL}
+    log = Log()
+    wire = {"producer_id": 7, "producer_epoch": 0, "attributes": TRANSACTIONAL}
     log.add(keyed((b"a", b"0"), (b"b", b"0")))
     log.add(keyed((b"a", b"aborted"), **wire))
     log.add(control.encode(control.ABORT, producer_id=7, producer_epoch=0, coordinator_epoch=0, timestamp_ms=2))
@@ -147,7 +150,8 @@ def test_transactions_become_plain_records_once_they_are_decided() -> None:
 
 
 def test_the_values_of_an_undecided_transaction_are_not_kept_in_memory() -> None:
-    log, latest = Log(), KeyOffsetMap()
+    log = Log()
+    latest = KeyOffsetMap()
     for number in range(20):
         log.add(keyed((b"%d" % number, bytes(1_000_000)), producer_id=7, producer_epoch=0, attributes=TRANSACTIONAL))
     tracemalloc.start()
@@ -214,13 +218,16 @@ def test_a_store_is_compacted_and_the_rebuilt_index_is_the_same(
     store.topic("t", cleanup_policy="compact", delete_retention_ms=0, min_cleanable_dirty_ratio=0.0)
     for round_number in range(3):
         write(store, round_number)
-        before, end = kept(store), store.topic("t").end_offsets()
+        before = kept(store)
+        end = store.topic("t").end_offsets()
         clean(store)
-        assert (kept(store), store.topic("t").end_offsets()) == (before, end)
+        assert kept(store) == before
+        assert store.topic("t").end_offsets() == end
         assert store.check().ok
         assert len(list(store.topic("t").read())) <= 21 + 20 * (round_number == 0)
     with kafkalite.connect(copied(path, tmp_path, "copy")) as again:
-        assert (kept(again), again.topic("t").end_offsets()) == (before, end)
+        assert kept(again) == before
+        assert again.topic("t").end_offsets() == end
         assert again.check().ok
         clean(again)
         assert again.check().ok
@@ -245,7 +252,8 @@ def test_a_batch_that_cannot_be_decoded_stays_and_others_are_compacted(path: Pat
         topic.append_many([b"4", b"5"], keys=[b"a", b"a"])
         for _ in range(2):
             assert cleaner_of(engine_of(store)).clean().problems == ()
-        records, values = iter(topic.read()), []
+        records = iter(topic.read())
+        values = []
         with pytest.raises(CorruptRecordError, match="at offset 2"):
             values.extend(record.value for record in records)
         values.extend(record.value for record in records)
@@ -276,26 +284,31 @@ def test_repair_prefers_compacted_copies_to_the_originals(path: Path, open_store
         write(store, number, 50)
         clean(store)
     write(store, 4, 5)
-    expected, end = kept(store), store.topic("t").end_offsets()
+    expected = kept(store)
+    end = store.topic("t").end_offsets()
     store.close()
     first, *_ = [stored for stored in frames_of(path, LOG) if not stored.flags & frame.RELOCATED]
     flip(path, first.position + 50)
     report = kafkalite.repair(path)
-    assert (report.outcome, report.lost) == ("journal", [])
+    assert report.outcome == "journal"
+    assert report.lost == []
     again = open_store(path)
-    assert (kept(again), again.topic("t").end_offsets()) == (expected, end)
+    assert kept(again) == expected
+    assert again.topic("t").end_offsets() == end
     again.close()
     copy = next(stored for stored in frames_of(path, LOG) if stored.flags & frame.RELOCATED and stored.length > 200)
     flip(path, copy.position + 150)
     (lost,) = kafkalite.repair(path).lost
-    assert (lost.topic, lost.first) == ("t", parse(copy.batch).base_offset), "nothing else has these records any more"
+    assert lost.topic == "t", "nothing else has these records any more"
+    assert lost.first == parse(copy.batch).base_offset, "nothing else has these records any more"
 
 
 @pytest.mark.slow
 def test_readers_and_groups_continue_during_compaction(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=512 * 1024, durability="interval")
     topic = store.topic("t", cleanup_policy="compact", min_cleanable_dirty_ratio=0.1, delete_retention_ms=0)
-    done, errors = threading.Event(), []
+    done = threading.Event()
+    errors = []
 
     def read() -> None:
         """The values of a key never go back."""
@@ -443,7 +456,8 @@ def test_joined_batches_stay_within_the_limits_when_decompressed(
     topic = store.topic("t", cleanup_policy="compact", compression_type="zstd", max_message_bytes=max_message_bytes)
     for number in range(300):
         filling = {part: bytes(2000)}
-        key, headers = b"%d" % number + filling.get("key", b""), {"h": filling.get("headers", b"")}
+        key = b"%d" % number + filling.get("key", b"")
+        headers = {"h": filling.get("headers", b"")}
         topic.append(filling.get("value", b"v"), key=key, headers=headers)
     before = list(topic.read())
     store.compact()

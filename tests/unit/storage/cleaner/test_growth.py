@@ -74,13 +74,15 @@ def test_cost_of_a_cleaning_does_not_depend_on_the_store(open_store: Open, tmp_p
         busy.append(b"x")
         return idle, appended, rows_read(lambda: clean(store))
 
-    small, large = cost(10), cost(40)
+    small = cost(10)
+    large = cost(40)
     assert all(large_cost <= small_cost for large_cost, small_cost in zip(large, small, strict=True)), (small, large)
 
 
 def test_idle_cleaning_does_not_read_all_segments(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", durability="none", segment_bytes=SEGMENT_BYTES)
-    topic, costs = store.topic("t"), []
+    topic = store.topic("t")
+    costs = []
     send(store, 1)
     for count in (8, 56):
         for _ in range(count):
@@ -93,7 +95,8 @@ def test_idle_cleaning_does_not_read_all_segments(open_store: Open, tmp_path: Pa
 def test_relocation_reads_only_the_batches_that_it_moves(open_store: Open, tmp_path: Path) -> None:
     def cost(size: int) -> int:
         store = open_store(tmp_path / f"{size}", durability="none", segment_bytes=SEGMENT_BYTES)
-        kept, gone = store.topic("kept"), store.topic("gone")
+        kept = store.topic("kept")
+        gone = store.topic("gone")
         for _ in range(size):
             kept.append(bytes(1_000_000 // size))
         fill(gone, 8)
@@ -118,7 +121,8 @@ def test_idle_store_writes_nothing(open_store: Open, path: Path, manual_clock: M
         for _ in range(5):
             manual_clock.jump(2 * 3600)
             manual_clock.advance(61)
-    assert (engine_of(store).last_transaction(), counted.fault_points) == (before, [])
+    assert engine_of(store).last_transaction() == before
+    assert counted.fault_points == []
 
 
 def test_steady_deletes_cause_one_rewrite_per_delete_retention(
@@ -147,7 +151,8 @@ def test_steady_deletes_cause_one_rewrite_per_delete_retention(
 def test_index_stays_small_under_steady_retention(open_store: Open, path: Path, manual_clock: ManualClock) -> None:
     store = open_store(path, durability="none", segment_bytes=SEGMENT_BYTES, producer_id_expiration_ms=2000)
     store.topic("sent", retention_bytes=500)
-    topic, counts = store.topic("t", retention_bytes=100_000, key_index=True), []
+    topic = store.topic("t", retention_bytes=100_000, key_index=True)
+    counts = []
     for number in range(40):
         send(store, number)
         topic.append_many([bytes(20_000)] * 10, keys=[b"%d %d" % (number, key) for key in range(10)])
@@ -165,7 +170,9 @@ def test_cleaning_overtakes_a_writer_of_new_keys(
 ) -> None:
     monkeypatch.setattr(changed_logs, "ROWS_PER_CHUNK", 20)
     store = open_store(tmp_path / "s.klite", durability="none")
-    topic, batches, write = store.topic("t", key_index=True), iter(range(30)), engine_of(store).locks.write
+    topic = store.topic("t", key_index=True)
+    batches = iter(range(30))
+    write = engine_of(store).locks.write
     holding = write.holding
 
     def after_an_append(timeout: float | None, call: Callable[..., Any], *arguments: Any) -> Any:

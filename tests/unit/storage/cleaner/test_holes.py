@@ -39,7 +39,8 @@ def test_a_directory_store_needs_no_holes(
     open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
-    path, backup = tmp_path / "s", tmp_path / "backup"
+    path = tmp_path / "s"
+    backup = tmp_path / "backup"
     store = filled(open_store, path)
     store.delete_topic("gone")
     store.backup(backup)
@@ -67,11 +68,13 @@ def test_a_single_file_without_holes_reuses_its_space_and_removed_records_stay_r
     length = path.stat().st_size
     fill(store.topic("gone"), 13)
     store.compact()
-    assert (path.stat().st_size, warnings(caplog)) == (length, [])
+    assert path.stat().st_size == length
+    assert warnings(caplog) == []
     abandon(store)
     reboot(monkeypatch)
     with kafkalite.connect(path) as store:
-        assert (values(store), values(store, "gone")) == (KEPT, [VALUE])
+        assert values(store) == KEPT
+        assert values(store, "gone") == [VALUE]
     assert kafkalite.vacuum(path).bytes_after < 5 * SEGMENT_BYTES
 
 

@@ -94,7 +94,8 @@ def test_a_topic_with_an_index_gets_no_more_partitions_unless_it_is_empty(store:
 
 
 def test_rows_without_effect_are_deleted(store: Store) -> None:
-    table, gone = store.topic("table", key_index=True), store.topic("gone", key_index=True)
+    table = store.topic("table", key_index=True)
+    gone = store.topic("gone", key_index=True)
     for topic in (table, gone):
         topic.append_many([b"1", b"2", None, b"4"], keys=[b"a", b"b", b"c", b"d"])
     table.delete_records({0: 1})
@@ -137,7 +138,8 @@ def test_check_detects_a_wrong_row(path: Path, key: bytes) -> None:
 
 
 def test_a_step_is_repeated_if_the_cleaner_replaces_its_batches(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    topic, entries = store.topic("t", cleanup_policy="compact"), key_index.KeyIndexBuilder._entries
+    topic = store.topic("t", cleanup_policy="compact")
+    entries = key_index.KeyIndexBuilder._entries
     topic.append_many([b"old", b"new"], keys=[b"k", b"k"])
 
     def compact_afterward(builder: key_index.KeyIndexBuilder, found: Any) -> key_index.Entries:

@@ -57,8 +57,10 @@ def test_leader_epochs_stay_apart(path: Path, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_what_must_stay_is_not_merged(store: Store) -> None:
-    topic, engine = store.topic("t"), engine_of(store)
-    state, now = engine.topic("t"), clock.now_ms()
+    topic = store.topic("t")
+    engine = engine_of(store)
+    state = engine.topic("t")
+    now = clock.now_ms()
     plain = native.encode([b"v"], base_timestamp=now)
     apart = [
         native.encode([b"v"], base_timestamp=-1, append_time_ms=now),
@@ -70,7 +72,8 @@ def test_what_must_stay_is_not_merged(store: Store) -> None:
     for options in apart:
         for sent in (plain, plain, options):
             engine.commit(Operation([Append(state.log_ids[0], sent, state)]))
-    before, headers = seen(topic), stored(store)
+    before = seen(topic)
+    headers = stored(store)
     assert store.compact().merged == 2 * len(apart)
     assert stored(store)[1::2] == headers[2::3]
     assert seen(topic) == before
@@ -78,7 +81,8 @@ def test_what_must_stay_is_not_merged(store: Store) -> None:
 
 @pytest.mark.parametrize("key_index", [False, True])
 def test_a_copy_respects_the_size_limit_uncompressed(store: Store, key_index: bool) -> None:
-    topic, engine = store.topic("t", max_message_bytes=2000, key_index=key_index), engine_of(store)
+    topic = store.topic("t", max_message_bytes=2000, key_index=key_index)
+    engine = engine_of(store)
     fill(topic, 100)
     store.compact()
     log_id = engine.topic("t").log_ids[0]
@@ -103,7 +107,8 @@ def test_the_setting_turns_it_off(store: Store, manual_clock: ManualClock) -> No
     topic = store.topic("t", merge_batches=False, key_index=True)
     fill(topic, 600)
     manual_clock.advance(INTERVAL)
-    assert (store.compact().merged, len(stored(store))) == (0, 600)
+    assert store.compact().merged == 0
+    assert len(stored(store)) == 600
     topic.alter(merge_batches=True)
     manual_clock.advance(INTERVAL)
     assert len(stored(store)) < 200
@@ -130,7 +135,8 @@ def test_the_background_skips_what_expires_soon(store: Store, manual_clock: Manu
 
 
 def test_retention_removes_single_records_of_a_copy(store: Store, manual_clock: ManualClock) -> None:
-    topic, now = store.topic("t", retention_ms=100_000), clock.now_ms()
+    topic = store.topic("t", retention_ms=100_000)
+    now = clock.now_ms()
     for number in range(20):
         topic.append(b"v", timestamp_ms=now + 1000 * number)
     assert store.compact().merged == 20
@@ -164,7 +170,8 @@ def test_closing_does_not_merge(path: Path, manual_clock: ManualClock) -> None:
 
 def test_a_damaged_batch_stays_and_a_key_is_read_past_it(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        topic, engine = store.topic("t", key_index=True), engine_of(store)
+        topic = store.topic("t", key_index=True)
+        engine = engine_of(store)
         for _ in range(5):
             topic.append(b"value", key=b"k")
         row = list(published.forward(engine, engine.topic("t").log_ids[0]))[2]
@@ -185,7 +192,8 @@ def test_a_checkpoint_is_due_after_many_batches(
 ) -> None:
     monkeypatch.setattr(checkpoint, "MIN_BATCHES", 200)
     monkeypatch.setattr(checkpoint, "CHECK_BATCHES", 50)
-    store, file = kafkalite.connect(path, durability="interval"), resolve(path).checkpoint
+    store = kafkalite.connect(path, durability="interval")
+    file = resolve(path).checkpoint
     fill(store.topic("t", key_index=True), 150)
     manual_clock.advance(1)
     assert not file.exists()
@@ -215,7 +223,8 @@ def test_a_batch_in_which_one_record_has_no_timestamp_is_not_merged(store: Store
     for _ in range(3):
         mixed = native.encode([b"a", b"b"], base_timestamp=0, timestamp_deltas=[-1, clock.now_ms()])
         engine.append([Append(state.log_ids[0], mixed, state)])
-    assert (store.compact().merged, len(stored(store))) == (0, 3)
+    assert store.compact().merged == 0
+    assert len(stored(store)) == 3
 
 
 @pytest.mark.parametrize(("size", "count"), [(10, 24), (100, 15), (330, 5), (1000, 5), (3000, 2)])

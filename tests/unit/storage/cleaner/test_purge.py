@@ -55,7 +55,8 @@ def test_no_removed_value_is_left(
         monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
     store = open_store(path)
     remove_in_every_way(store, compression_type=codec.replace("none", "uncompressed"))
-    expected, calls = expected_of(store), list[tuple[int, int]]()
+    expected = expected_of(store)
+    calls = list[tuple[int, int]]()
     store.compact()
     assert search_store(path, GONE).keys() == WAYS
     report = store.compact(purge=True, progress=lambda *call: calls.append(call))
@@ -84,7 +85,8 @@ def test_a_vacuum_leaves_no_removed_key_either(open_store: OpenStore, path: Path
 @pytest.mark.parametrize("codec", [compression.GZIP, compression.SNAPPY, compression.LZ4])
 def test_a_trimmed_kafka_batch_keeps_its_producer(open_store: OpenStore, tmp_path: Path, codec: int) -> None:
     store = open_store(tmp_path / "s")
-    topic, engine = store.topic("t"), engine_of(store)
+    topic = store.topic("t")
+    engine = engine_of(store)
     plain = v2_batches.encode([text("GONE-wire"), b"rest"], base_timestamp=5, timestamp_deltas=[4, 2])
     sent = seal(compression.compress_at(codec, bytes(plain.payload), 1), 2, 5, 9, codec, None, 7, 0, 0, magic=2)
     engine.append([Append(LOG, sent)])
@@ -115,7 +117,8 @@ def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monk
     """A torn commit after a segment's end, and the file of a killed vacuum."""
     store = kafkalite.connect(path)
     store.topic("t").append(random.randbytes(400_000))
-    place, tail = engine_of(store).place, engine_of(store).positions().tail
+    place = engine_of(store).place
+    tail = engine_of(store).positions().tail
     abandon(store)
     patch(path, tail + 5000, b"GONE-torn")
     reboot(monkeypatch)
@@ -128,7 +131,8 @@ def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monk
 
 def test_a_segment_that_the_index_does_not_know_is_erased(open_store: OpenStore, tmp_path: Path) -> None:
     """A power failure may undo its removal, and a replica's rebuild then leaves it there."""
-    store, first = open_store(tmp_path / "s"), tmp_path / "s" / segment.file_name(1)
+    store = open_store(tmp_path / "s")
+    first = tmp_path / "s" / segment.file_name(1)
     store.topic("gone").append(b"GONE-topic")
     store.delete_topic("gone")
     data = first.read_bytes()
@@ -174,7 +178,8 @@ def test_a_listing_follows_scheduled_records_that_move(
     engine = engine_of(store)
     with engine.index.env.begin() as before:
         store.compact(purge=True)
-        read, snapshots = engine.read, [Snapshot(before, engine.positions())]
+        read = engine.read
+        snapshots = [Snapshot(before, engine.positions())]
         monkeypatch.setattr(engine, "read", lambda f, *args: f(snapshots.pop(), *args) if snapshots else read(f, *args))
         assert len(delayed.page(engine, delayed.queue_of(store.topic("t")._state))) == 1
         assert not snapshots
@@ -200,8 +205,10 @@ def test_no_process_writes_a_delivered_value_again(
     open_store: OpenStore, path: Path, seed: int, manual_clock: ManualClock
 ) -> None:
     """Delivered and pending records of all sizes alternate. LMDB would write old values from its buffers."""
-    store, draw = open_store(path, durability="none"), random.Random(seed)
-    topic, pending = store.topic("t"), list[bytes]()
+    store = open_store(path, durability="none")
+    draw = random.Random(seed)
+    topic = store.topic("t")
+    pending = list[bytes]()
     for _ in range(5):
         for _ in range(60):
             is_kept = draw.random() < 0.5
@@ -218,7 +225,9 @@ def test_no_process_writes_a_delivered_value_again(
 @pytest.mark.slow
 def test_a_full_store_is_purged(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=16 << 20, durability="none")
-    kept, gone, count = store.topic("t"), store.topic("gone"), 0
+    kept = store.topic("t")
+    gone = store.topic("gone")
+    count = 0
     with contextlib.suppress(StoreFullError):
         while True:
             gone.append(b"GONE-topic")
@@ -243,7 +252,8 @@ def test_a_purge_without_room_for_its_copies_is_refused(open_store: OpenStore, p
         with pytest.raises(StoreFullError, match="no room for the copies"):
             store.compact(purge=True)
     assert store.compact(purge=True).problems == ()
-    assert (search_store(path, GONE), values(store)) == ({}, [value])
+    assert search_store(path, GONE) == {}
+    assert values(store) == [value]
 
 
 def test_a_follower_does_its_part_whenever_it_finds_the_purge(copies: list[Store], tmp_path: Path) -> None:
@@ -287,7 +297,8 @@ def test_a_follower_is_not_purged_while_it_has_dead_segments(copies: list[Store]
     changed_logs.update(second)
     blocked = purge.Purge(second, free=lambda: 0)
     blocked.follow()
-    assert (len(blocked.problems), purge.is_pending(second)) == (1, True)
+    assert len(blocked.problems) == 1
+    assert purge.is_pending(second) is True
     cleaner_of(second).clean()
     assert not purge.is_pending(second)
 
@@ -314,7 +325,8 @@ def test_a_purge_names_damaged_originals_and_leaves_other_stores(open_store: Ope
     for leftover in paths:
         leftover.write_bytes(b"GONE-copy")
     assert store.compact(purge=True).problems == tuple(map(purge.DAMAGED_ORIGINAL.format, kept[:2]))
-    assert (all(map(Path.exists, kept)), vacuumed.exists()) == (True, False)
+    assert all(map(Path.exists, kept)) is True
+    assert vacuumed.exists() is False
 
 
 def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClock) -> None:
@@ -325,14 +337,16 @@ def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClo
         with store.share_group("g", jobs) as group:
             assert len(list(group.records(until="end"))) == 1
         jobs.append(b"waiting")
-        before, index_path = contents(store), engine_of(store).place.index
+        before = contents(store)
+        index_path = engine_of(store).place.index
     manual_clock.advance(HOUR)
     assert kafkalite.check(path).ok
     index_path.unlink()
     assert kafkalite.repair(path).outcome == "index"
     assert independent_reader.read(path) == before
     kafkalite.vacuum(path)
-    assert (search_store(path, GONE), independent_reader.read(path)["jobs", 0]) == ({}, before["jobs", 0][1:])
+    assert search_store(path, GONE) == {}
+    assert independent_reader.read(path)["jobs", 0] == before["jobs", 0][1:]
 
 
 @pytest.mark.parametrize("action", ["check", "repair of the index", "repair of the journal", "restore"])

@@ -41,7 +41,8 @@ def test_sparse_records_do_not_pin_the_segments_of_a_busy_topic(
     path: Path, open_store: Callable[..., kafkalite.Store], tmp_path: Path
 ) -> None:
     store = open_store(path, segment_bytes=SEGMENT_BYTES, durability="none")
-    kept, busy = store.topic("kept"), store.topic("busy", retention_bytes=1)
+    kept = store.topic("kept")
+    busy = store.topic("busy", retention_bytes=1)
     most = 0
     for life in range(12):
         kept.append(b"%d" % life, timestamp_ms=life)
@@ -59,7 +60,8 @@ def test_sparse_records_do_not_pin_the_segments_of_a_busy_topic(
 
 def test_relocation_ignores_a_lowered_max_commit_bytes(path: Path, open_store: Callable[..., kafkalite.Store]) -> None:
     store = open_store(path, durability="none", segment_bytes=4 << 20, cleaner_min_live_ratio=0.9)
-    kept, busy = store.topic("kept", max_message_bytes=2 << 20), store.topic("busy")
+    kept = store.topic("kept", max_message_bytes=2 << 20)
+    busy = store.topic("busy")
     for _ in range(6):
         kept.append(bytes(3 << 19))
         for _ in range(25):

@@ -44,10 +44,8 @@ REMOVALS: dict[str, Callable[[Store, Topic[Any, Any]], object]] = {
 def fill(store: Store, *, shares_batch: bool = False) -> Topic[Any, Any]:
     """Append two records from the future, and then old ones. The greatest of those is 90, at offset 5."""
     topic = store.topic("t", key_index=True, merge_batches=False)
-    keys, stamps = (
-        [b"wrong", b"wrong", *(b"%d" % number for number in range(5))],
-        [FUTURE, FUTURE + 1, 10, 30, 20, 90, 40],
-    )
+    keys = [b"wrong", b"wrong", *(b"%d" % number for number in range(5))]
+    stamps = [FUTURE, FUTURE + 1, 10, 30, 20, 90, 40]
     count = 3 if shares_batch else 1
     topic.append_many([b"v"] * count, keys=keys[:count], timestamps_ms=stamps[:count])
     for key, stamp in zip(keys[count:], stamps[count:], strict=True):

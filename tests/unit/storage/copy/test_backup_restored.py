@@ -45,7 +45,8 @@ def restored(path: Path, expected: list[bytes | None]) -> None:
 
 @pytest.mark.parametrize("how", ["cp", "dd", "mv"])
 def test_a_stale_index_beside_a_restored_file_is_noticed(tmp_path: Path, how: str) -> None:
-    path, target = tmp_path / "s.klite", tmp_path / "copy.klite"
+    path = tmp_path / "s.klite"
+    target = tmp_path / "copy.klite"
     expected = went_on(path, target)
     if how == "cp":
         shutil.copyfile(target, path)
@@ -60,7 +61,8 @@ def test_a_stale_index_beside_a_restored_file_is_noticed(tmp_path: Path, how: st
 
 
 def test_a_stale_index_in_a_restored_directory_is_noticed_and_newer_segments_do_not_count(tmp_path: Path) -> None:
-    path, target = tmp_path / "s", tmp_path / "copy"
+    path = tmp_path / "s"
+    target = tmp_path / "copy"
     expected = went_on(path, target)
     assert len(list(path.glob("*.segment"))) > len(list(target.glob("*.segment")))
     for file in [target / "superblock", *target.glob("*.segment")]:
@@ -70,7 +72,8 @@ def test_a_stale_index_in_a_restored_directory_is_noticed_and_newer_segments_do_
 
 def test_index_with_another_tail_is_detected_despite_its_inode(tmp_path: Path) -> None:
     """An inode number is given out again: the seal's position and chain decide."""
-    path, target = tmp_path / "s.klite", tmp_path / "copy.klite"
+    path = tmp_path / "s.klite"
+    target = tmp_path / "copy.klite"
     expected = went_on(path, target)
     index_path = resolve(target).index
     with index_path.open("r+b") as stream:  # other bytes under the inode that the superblock names
@@ -80,7 +83,8 @@ def test_index_with_another_tail_is_detected_despite_its_inode(tmp_path: Path) -
 
 
 def test_backup_moved_with_its_index_is_trusted_and_copied_alone_is_rebuilt(tmp_path: Path) -> None:
-    path, target = tmp_path / "s.klite", tmp_path / "copy.klite"
+    path = tmp_path / "s.klite"
+    target = tmp_path / "copy.klite"
     expected = went_on(path, target)
     alone = kit.copied(target, tmp_path, "alone")
     restored(alone, expected)

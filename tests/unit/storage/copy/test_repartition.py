@@ -37,19 +37,24 @@ def test_random_histories_keep_each_keys_records_in_order(
 ) -> None:
     """Keys are in several partitions, because partitions are added and producers choose some."""
     monkeypatch.setattr(repartitioning, "COMMIT_BYTES", 2000)
-    draw, topic = random.Random(seed), site.store.topic("t", partitions=2, compression_type="zstd")
+    draw = random.Random(seed)
+    topic = site.store.topic("t", partitions=2, compression_type="zstd")
     model = defaultdict(list)
     serial = 0
     for partitions in (7, 7, 3, 1, 4):
         for _ in range(40):
             if draw.random() < 0.1:
                 topic.alter(partitions=topic.partition_count + 1)
-            key, stamp, serial = b"%d" % draw.randrange(8), draw.choice((0, 5, 2**40, 2**40 + 1)), serial + 1
-            value, headers = draw.choice((None, b"%d" % serial)), draw.choice(((), (("h", b"%d" % serial),)))
+            key = b"%d" % draw.randrange(8)
+            stamp = draw.choice((0, 5, 2**40, 2**40 + 1))
+            serial = serial + 1
+            value = draw.choice((None, b"%d" % serial))
+            headers = draw.choice(((), (("h", b"%d" % serial),)))
             chosen = draw.choice((None, draw.randrange(topic.partition_count)))
             topic.append(value, key=key, timestamp_ms=stamp, headers=headers, partition=chosen)
             model[key].append((value, stamp, headers))
-        settings, topic_id = dict(topic.settings), topic.topic_id
+        settings = dict(topic.settings)
+        topic_id = topic.topic_id
         topic = site.repartition(partitions)
         actual = {
             key: [(record.value, record.timestamp_ms, record.headers) for record in topic.read(key=key)]
@@ -57,7 +62,8 @@ def test_random_histories_keep_each_keys_records_in_order(
         }
         assert actual == model
         assert sum(map(len, by_key(topic).values())) == serial
-        assert (dict(topic.settings), site.store.topics()) == (settings, ["t"])
+        assert dict(topic.settings) == settings
+        assert site.store.topics() == ["t"]
         assert topic.topic_id != topic_id
 
 
@@ -66,7 +72,9 @@ def test_progress_counts_up_to_the_total(site: Site, monkeypatch: pytest.MonkeyP
     fill(site.store.topic("t"), 100)
     seen: list[tuple[int, int]] = []
     site.repartition(2, progress=lambda *progress: seen.append(progress))
-    assert (seen[0], seen[-1], seen) == ((0, 100), (100, 100), sorted(seen))
+    assert seen[0] == (0, 100)
+    assert seen[-1] == (100, 100)
+    assert seen == sorted(seen)
     assert len(seen) > 5
 
 
@@ -102,7 +110,9 @@ def test_append_times_and_missing_timestamps_are_kept(site: Site, manual_clock: 
 def test_order_survives_batches_that_the_cleaner_has_relocated(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
     store = site.store
-    topic, kept, gone = store.topic("t", partitions=1), store.topic("kept"), store.topic("gone")
+    topic = store.topic("t", partitions=1)
+    kept = store.topic("kept")
+    gone = store.topic("gone")
     fill(topic, 50)
     for number in range(9):
         (kept if number < 4 else gone).append(bytes(100_000))
@@ -112,7 +122,8 @@ def test_order_survives_batches_that_the_cleaner_has_relocated(site: Site, monke
         gone.append(bytes(100_000))
     store.delete_topic("gone")
     rows = [row for log_id in topic._state.log_ids for row in published.forward(engine_of(store), log_id)]
-    assert (rows[0].is_copy, rows[-1].is_copy) == (False, True)
+    assert rows[0].is_copy is False
+    assert rows[-1].is_copy is True
     assert by_key(site.repartition(8)) == expected(100)
 
 
@@ -141,7 +152,8 @@ def test_the_key_index_is_kept(site: Site) -> None:
     topic = site.repartition(5)
     latest = topic.get(b"k1")
     assert latest is not None
-    assert (topic.get(b"k0"), latest.value) == (None, b"41")
+    assert topic.get(b"k0") is None
+    assert latest.value == b"41"
     topic.append(b"50", key=b"k1", expected_key_offset=latest.offset)
     assert numbers(topic.items()) == [*range(42, 51)]
 
@@ -189,12 +201,14 @@ def test_backup_and_repair_keep_the_new_offsets(site: Site, open_store: OpenStor
     topic = site.repartition(20)
     lost = topic.append(b"damaged", partition=0).offset
     topic.append(b"intact", partition=1)
-    starts, ends = topic.beginning_offsets(), topic.end_offsets()
+    starts = topic.beginning_offsets()
+    ends = topic.end_offsets()
     backup = site.store.backup(tmp_path / "backup.klite").path
     backup.write_bytes(backup.read_bytes().replace(b"damaged", b"DAMAGED"))
     assert [(loss.partition, loss.first, loss.last) for loss in kafkalite.repair(backup).lost] == [(0, lost, lost)]
     other = open_store(backup).topic("t")
-    assert (other.beginning_offsets(), other.end_offsets()) == (starts, ends)
+    assert other.beginning_offsets() == starts
+    assert other.end_offsets() == ends
     assert by_key(other) == expected(70) | {None: [b"intact"]}
 
 
@@ -233,7 +247,8 @@ def test_a_group_must_catch_up_and_then_stays_caught_up(site: Site, kind: str) -
     for first, partitions in ((30, 5), (40, 2)):
         topic = site.repartition(partitions)
         (group,) = site.store.admin.groups()
-        assert (backlog(group), len(group.partitions)) == (0, partitions)
+        assert backlog(group) == 0
+        assert len(group.partitions) == partitions
         fill(topic, 10, first)
         assert consume() == [*range(first, first + 10)]
 
@@ -364,6 +379,8 @@ def test_an_interrupted_run_frees_its_copy(site: Site, monkeypatch: pytest.Monke
     fill(site.store.topic("t"), 100)
     with pytest.raises(KeyboardInterrupt):
         site.repartition(3, progress=stop)
-    assert (site.store.topics(), log_count(site.store), by_key(site.store.topic("t"))) == (["t"], 1, expected(100))
+    assert site.store.topics() == ["t"]
+    assert log_count(site.store) == 1
+    assert by_key(site.store.topic("t")) == expected(100)
     assert by_key(site.repartition(2)) == expected(100)
     assert log_count(site.store) == 2

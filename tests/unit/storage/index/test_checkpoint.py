@@ -28,7 +28,8 @@ pytestmark = pytest.mark.slow(wine=True)
 
 def life(store: kafkalite.Store, name: str) -> None:
     """Every kind of change: topics made, altered, deleted; records removed; offsets of groups; idempotent batches."""
-    kept, gone = store.topic("t", partitions=2), store.topic(f"gone-{name}")
+    kept = store.topic("t", partitions=2)
+    gone = store.topic(f"gone-{name}")
     store.topic(f"new-{name}", retention_ms=1000).append(b"x" * 3000, timestamp_ms=1)
     for number in range(4):
         kept.append(b"%s %d" % (name.encode(), number) + bytes(1500), partition=0)
@@ -99,7 +100,8 @@ def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
     assert store.admin.stats().segments <= 3
     cut(store, monkeypatch)
     with kafkalite.connect(path) as store:
-        assert (store.topics(), [group.group_id for group in store.admin.groups()]) == (["t"], ["kept"])
+        assert store.topics() == ["t"]
+        assert [group.group_id for group in store.admin.groups()] == ["kept"]
         assert store.check().ok
     assert recoveries == [True]
 
@@ -107,7 +109,8 @@ def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
 @pytest.mark.usefixtures("recoveries")
 def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: Path) -> None:
     with kafkalite.connect(path) as store:
-        engine, busy = engine_of(store), store.topic("busy")
+        engine = engine_of(store)
+        busy = store.topic("busy")
         for _ in range(4):
             busy.append(bytes(6000))
         take(store)
@@ -122,7 +125,8 @@ def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: P
 @pytest.mark.usefixtures("recoveries")
 def test_a_large_index_is_not_copied_for_each_freed_segment(path: Path) -> None:
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
-        engine, busy = engine_of(store), store.topic("busy")
+        engine = engine_of(store)
+        busy = store.topic("busy")
         store.topic("keys", key_index=True).append_many([b""] * 4000, keys=[b"%250d" % key for key in range(4000)])
         due = []
         for number in range(8):
@@ -131,7 +135,8 @@ def test_a_large_index_is_not_copied_for_each_freed_segment(path: Path) -> None:
                 take(store)
             busy.delete_records(busy.end_offsets())
             due.append(checkpoint.is_due(engine.index, engine.current_location()))
-        assert (any(due[:3]), due[-1]) == (False, True)
+        assert any(due[:3]) is False
+        assert due[-1] is True
 
 
 def test_journal_before_a_checkpoint_is_not_read(
@@ -277,7 +282,8 @@ def test_closing_does_not_wait_for_the_log(
     path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The closing thread may hold a lock of `logging`: in a signal handler, or for good after a Ctrl-C."""
-    logs, may_log = threading.Event(), threading.Event()
+    logs = threading.Event()
+    may_log = threading.Event()
 
     def refuse(*_: object) -> None:
         raise StoreBusyError("another process takes one")

@@ -46,8 +46,11 @@ class Log(NamedTuple):
 
 @st.composite
 def logs(draw: st.DrawFn) -> Log:
-    rows, stamps = [], []
-    offset, latest, position = draw(st.integers(0, 5)), index.NO_TIMESTAMP, 96
+    rows = []
+    stamps = []
+    offset = draw(st.integers(0, 5))
+    latest = index.NO_TIMESTAMP
+    position = 96
     for count in draw(st.lists(st.integers(1, 4), max_size=12)):
         offset += draw(st.integers(0, 2))
         for number in range(count):

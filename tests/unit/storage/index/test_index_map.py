@@ -228,7 +228,8 @@ def test_maintenance_and_rebuilds_survive_growth(
 @pytest.mark.usefixtures("no_headroom")
 def test_a_restored_checkpoint_grows(path: Path) -> None:
     with kafkalite.connect(path, durability="none") as store:
-        engine, topic = engine_of(store), store.topic("t", key_index=True)
+        engine = engine_of(store)
+        topic = store.topic("t", key_index=True)
         topic.append(b"", key=KEYS[0])
         checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
         topic.append_many(KEYS[1:], keys=KEYS[1:])

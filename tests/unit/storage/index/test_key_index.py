@@ -30,7 +30,9 @@ def test_last_record_of_a_key_wins_within_and_across_batches(engine: Engine) -> 
     topic = catalog_changes.create_topic(engine, "t", 1, {"key_index": True})
     batch = native.encode([b"1", b"2", b"3", None], keys=[b"a", None, b"a", b"b"], base_timestamp=0)
     engine.append([Append(LOG, batch, topic)])
-    assert (latest(engine, b"a"), latest(engine, b"b"), latest(engine, b"c")) == (2, NO_RECORD, NO_RECORD)
+    assert latest(engine, b"a") == 2
+    assert latest(engine, b"b") == NO_RECORD
+    assert latest(engine, b"c") == NO_RECORD
     engine.append([Append(LOG, batch, topic), Append(LOG, batch, topic)])
     assert latest(engine, b"a") == 10
 

@@ -82,7 +82,8 @@ def test_frame_of_another_log_is_rejected() -> None:
 
 
 def test_the_chain_depends_on_everything_before() -> None:
-    first, second = frame.decode(encoded(), 0, AT), frame.decode(encoded(previous=78), 0, AT)
+    first = frame.decode(encoded(), 0, AT)
+    second = frame.decode(encoded(previous=78), 0, AT)
     assert first is not None
     assert second is not None
     assert first.chain != second.chain

@@ -31,11 +31,13 @@ class Written:
     def begin(self, header: Header) -> None:
         self.journal.segments.prepare(header.number, header.size, zeros=True)
         self.journal.begin_segment(header)
-        self.at, self.chain = header.start, header.checksum
+        self.at = header.start
+        self.chain = header.checksum
 
     def put(self, *data: bytes) -> int:
         """A batch at the end; returns its position."""
-        sealed, position = batch(*data), self.at
+        sealed = batch(*data)
+        position = self.at
         head, self.chain = frame.encode_batch(sealed, 16, 0, 0, frame.COMMIT, 0, self.chain, position)
         self._write([head, sealed.payload, frame.PADDING[sealed.size % frame.ALIGNMENT]])
         return position
@@ -60,11 +62,13 @@ def written(path: Path) -> Iterator[Written]:
 
 
 def test_frames_are_read_where_they_were_written(written: Written) -> None:
-    start, chain = written.at, written.chain
+    start = written.at
+    chain = written.chain
     positions = [written.put(bytes([number]) * number) for number in range(50)]
     frames = list(written.journal.frames(start, chain))
     assert [stored.position for stored in frames] == positions
-    assert (frames[-1].end, frames[-1].chain) == (written.at, written.chain)
+    assert frames[-1].end == written.at
+    assert frames[-1].chain == written.chain
     for expected in frames:
         assert written.journal.frame(expected.position, expected.length) == expected
         assert written.journal.frame(expected.position, expected.length + 8) is None
@@ -72,7 +76,8 @@ def test_frames_are_read_where_they_were_written(written: Written) -> None:
 
 
 def test_iteration_stops_at_a_broken_chain(written: Written) -> None:
-    start, chain = written.at, written.chain
+    start = written.at
+    chain = written.chain
     first, second, third = (written.put(b"x") for _ in range(3))
     assert [stored.position for stored in written.journal.frames(start, chain)] == [first, second, third]
     assert list(written.journal.frames(start, chain ^ 1)) == []
@@ -83,9 +88,11 @@ def test_iteration_stops_at_a_broken_chain(written: Written) -> None:
 
 
 def test_end_frame_ends_a_segment_despite_later_bytes(written: Written) -> None:
-    start, chain = written.at, written.chain
+    start = written.at
+    chain = written.chain
     written.put(b"before")
-    stale, after = written.at + frame.HEADER_SIZE, written.chain
+    stale = written.at + frame.HEADER_SIZE
+    after = written.chain
     written.at = stale
     written.put(b"stale")
     written.at = stale - frame.HEADER_SIZE
@@ -117,7 +124,8 @@ def test_flush_covers_every_segment_in_the_range(written: Written, monkeypatch: 
 
 
 def test_rewrite_preserves_the_bytes(written: Written) -> None:
-    start, chain = written.at, written.chain
+    start = written.at
+    chain = written.chain
     written.put(b"a" * 100)
     written.roll()
     written.put(b"b" * 100_000)
@@ -148,7 +156,8 @@ def test_short_writes_are_continued(written: Written, monkeypatch: pytest.Monkey
         return real(fd, [b"".join(bytes(buffer) for buffer in buffers)[:7]], position)
 
     monkeypatch.setattr(disk, "_pwritev", short)
-    start, chain = written.at, written.chain
+    start = written.at
+    chain = written.chain
     position = written.put(b"value", b"", b"another")
     monkeypatch.undo()
     assert len(taken) > 10
@@ -261,9 +270,12 @@ def test_a_read_does_not_use_a_descriptor_that_is_being_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_reused: bool
 ) -> None:
     """Closing a descriptor lets other threads run. They may read, and may open a file that gets its number."""
-    written, close, seen = Written(tmp_path / "store"), disk.close, list[object]()
+    written = Written(tmp_path / "store")
+    close = disk.close
+    seen = list[object]()
     position = written.put(b"a")
-    expected, closing = written.journal.read(position, 64), written.journal._file(1)[0]
+    expected = written.journal.read(position, 64)
+    closing = written.journal._file(1)[0]
     (other := tmp_path / "other").write_bytes(b"the application's own file")
 
     def close_and_read(fd: int) -> None:

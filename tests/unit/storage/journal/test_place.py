@@ -39,7 +39,8 @@ def test_existing_path_determines_the_layout(tmp_path: Path) -> None:
 
 def test_the_names_of_a_single_file_store(tmp_path: Path) -> None:
     place = resolve(tmp_path / "shop.klite")
-    assert (place.file, place.directory) == (tmp_path / "shop.klite", tmp_path)
+    assert place.file == tmp_path / "shop.klite"
+    assert place.directory == tmp_path
     assert place.index.name == "shop.klite-index"
     assert place.index_lock.name == "shop.klite-index-lock"
     assert place.new_index.name == "shop.klite-index-new"
@@ -48,7 +49,8 @@ def test_the_names_of_a_single_file_store(tmp_path: Path) -> None:
 
 def test_the_names_of_a_directory_store(tmp_path: Path) -> None:
     place = resolve(tmp_path / "data")
-    assert (place.file, place.directory) == (tmp_path / "data" / "superblock", tmp_path / "data")
+    assert place.file == tmp_path / "data" / "superblock"
+    assert place.directory == tmp_path / "data"
     assert {file.parent for file in (place.index, place.index_lock, place.new_index, place.run)} == {tmp_path / "data"}
 
 

@@ -49,7 +49,8 @@ def test_a_store_its_backup_and_its_rebuild_stay_short_beside_a_permanent_topic(
         monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
     store = churned(open_store, path)
     assert extents_of(path)[-1].number > 8
-    backup, rebuilt = tmp_path / f"backup{path.suffix}", copied(path, tmp_path, "rebuilt")
+    backup = tmp_path / f"backup{path.suffix}"
+    rebuilt = copied(path, tmp_path, "rebuilt")
     store.backup(backup)
     assert length_of(path) < 6 * FIRST_SIZE
     assert length_of(backup) < 4 * FIRST_SIZE
@@ -85,7 +86,8 @@ def test_no_imitation_and_no_old_record_appears_whichever_header_is_damaged(open
 @pytest.mark.usefixtures("regular_first_segment")
 def test_a_damaged_link_is_reported_and_repaired(open_store: Open, path: Path, tmp_path: Path) -> None:
     store = churned(open_store, path)
-    expected, damaged = values(store), copied(path, tmp_path, "damaged")
+    expected = values(store)
+    damaged = copied(path, tmp_path, "damaged")
     (linked,) = (candidate for candidate in extents_of(damaged) if candidate.header and candidate.header.link)
     flip(damaged, segment.position_of(linked.number, segment.LINK_AT + 3))
     with pytest.raises(CorruptRecordError):
@@ -98,7 +100,8 @@ def test_a_link_whose_flush_failed_is_written_again_before_anything_is_freed(
     open_store: Open, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path, segment_bytes=FIRST_SIZE)
-    clicks, steps = store.topic("clicks", retention_bytes=1), list[str]()
+    clicks = store.topic("clicks", retention_bytes=1)
+    steps = list[str]()
     for _ in range(4):
         clicks.append(bytes(200_000))
     link = Journal.link
@@ -123,7 +126,8 @@ def test_a_reader_with_an_old_map_never_gets_a_value_that_imitates_its_frame(
     """The reader is in another process, which has its own maps and has located the segment before it was reused."""
     path = tmp_path / "s.klite"
     store = open_store(path, segment_bytes=FIRST_SIZE, durability="none")
-    gone, engine = store.topic("gone"), engine_of(store)
+    gone = store.topic("gone")
+    engine = engine_of(store)
     for _ in range(3):
         gone.append(random.Random(seed).randbytes(200_000))
     old = frames_of(path, FIRST_USER_LOG)[1]

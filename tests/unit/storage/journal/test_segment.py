@@ -62,7 +62,8 @@ def test_two_headers_never_seed_the_same_chain() -> None:
 @given(st.integers(0, 2**32 - 1), st.integers(0, 2**32 - 1))
 def test_a_position_is_number_and_byte(number: int, byte: int) -> None:
     position = segment.position_of(number, byte)
-    assert (segment.number_of(position), segment.byte_of(position)) == (number, byte)
+    assert segment.number_of(position) == number
+    assert segment.byte_of(position) == byte
 
 
 @given(st.integers(0, 1 << 30), st.integers(0, 1 << 30), st.integers(FIRST_SIZE, 1 << 30))
@@ -192,7 +193,8 @@ def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another process finishes a half prepared segment, and begins it."""
-    file, read = tmp_path / "s.klite", disk.read
+    file = tmp_path / "s.klite"
+    read = disk.read
     file.write_bytes(bytes(superblock.SIZE + UNIT))
     ours, theirs = (segment.SingleFileSegments(file, EXAMPLE.store_id) for _ in range(2))
 
@@ -232,7 +234,8 @@ def test_freed_ranges_are_zeroed_joined_split_and_reused(
 ) -> None:
     if not has_holes:
         monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
-    segments, file = single_file(tmp_path, *[FIRST_SIZE] * 5), tmp_path / "s.klite"
+    segments = single_file(tmp_path, *[FIRST_SIZE] * 5)
+    file = tmp_path / "s.klite"
     length = file.stat().st_size
     segments.remove([2, 3, 4])
     freed = file.read_bytes()[superblock.SIZE + FIRST_SIZE :][: 3 * FIRST_SIZE]
@@ -257,7 +260,8 @@ def test_a_smaller_segment_is_preferred_to_a_longer_file(tmp_path: Path) -> None
 
 
 def test_a_range_with_a_damaged_header_is_not_reused(tmp_path: Path) -> None:
-    segments, file = single_file(tmp_path, FIRST_SIZE), tmp_path / "s.klite"
+    segments = single_file(tmp_path, FIRST_SIZE)
+    file = tmp_path / "s.klite"
     with file.open("r+b") as stream:
         stream.seek(superblock.SIZE)
         stream.write(b"\xff" * FIRST_SIZE)

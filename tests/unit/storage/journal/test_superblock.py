@@ -53,7 +53,9 @@ def test_round_trip(fd: int, state: SuperblockState) -> None:
 
 
 def test_extreme_numbers_fit() -> None:
-    most, half, id_ = 2**64 - 1, 2**32 - 1, b"\xff" * 16
+    most = 2**64 - 1
+    half = 2**32 - 1
+    id_ = b"\xff" * 16
     greatest = Superblock(
         SuperblockState.OPEN, most, id_, id_, most, most, most, most, half, half, most, most, most, most, most, most
     )  # fmt: skip
@@ -71,10 +73,12 @@ def test_every_flipped_bit_of_a_slot_is_detected() -> None:
 
 
 def test_torn_write_leaves_the_previous_generation(fd: int) -> None:
-    old, new = EXAMPLE, EXAMPLE._replace(generation=8, tail=0)
+    old = EXAMPLE
+    new = EXAMPLE._replace(generation=8, tail=0)
     superblock.write(fd, old)
     superblock.write(fd, old._replace(generation=6))
-    before, slot = disk.read(fd, SLOT_SIZE, 0), superblock.encode(new)
+    before = disk.read(fd, SLOT_SIZE, 0)
+    slot = superblock.encode(new)
     for cut in range(0, SLOT_SIZE, 8):
         native.pwritev(fd, [slot[:cut] + before[cut:]], 0)
         block = superblock.read(fd, "it")

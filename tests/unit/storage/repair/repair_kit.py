@@ -40,7 +40,9 @@ def reported(path: Path) -> RepairReport:
     report = kafkalite.repair(path)
     same = ("outcome", "segments", "batches", "records", "bytes", "problems", "damages", "lost", "torn", "recovered")
     assert [getattr(dry, name) for name in same] == [getattr(report, name) for name in same]
-    assert (dry.kept, dry.dry_run, report.dry_run) == (None, True, False)
+    assert dry.kept is None
+    assert dry.dry_run is True
+    assert report.dry_run is False
     assert_sound(path)
     again = kafkalite.repair(path)
     assert again.ok, again

@@ -39,9 +39,12 @@ def store(path: Path) -> Iterator[kafkalite.Store]:
 def test_report_counts_what_was_checked(store: kafkalite.Store) -> None:
     report = store.check()
     assert report.ok
-    assert (report.segments, report.frames, report.records) == (1, 5, 6)
+    assert report.segments == 1
+    assert report.frames == 5
+    assert report.records == 6
     assert report.rows > 7
-    assert (report.topics, report.logs) == (1, 2)
+    assert report.topics == 1
+    assert report.logs == 2
     assert str(report).startswith("ok: 1 segments, 5 batches, 6 records")
 
 
@@ -148,7 +151,9 @@ def test_concurrent_appends_are_checked(store: kafkalite.Store, monkeypatch: pyt
     monkeypatch.setattr(recovery, "whole_path", busy)
     report = store.check()
     assert report.ok, report
-    assert (report.segments, report.topics, report.logs) == (2, 2, 3)
+    assert report.segments == 2
+    assert report.topics == 2
+    assert report.logs == 3
 
 
 def test_appends_during_the_comparison_are_left_to_the_next_check(
@@ -200,7 +205,9 @@ def test_a_store_is_checked_by_its_path(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"1")
     report = kafkalite.check(path)
-    assert (report.ok, report.cannot_open, report.topics) == (True, "", 1)
+    assert report.ok is True
+    assert report.cannot_open == ""
+    assert report.topics == 1
     with kafkalite.connect(path) as store:
         assert kafkalite.check(path).records == report.records
         assert store.check().ok
@@ -226,10 +233,12 @@ def test_damage_in_an_open_store_is_located_by_topic_and_offset(path: Path) -> N
         for number in range(3):
             store.topic("t").append(b"%d" % number)
     second_frame = frames_of(path, LOG)[1]
-    at, size = second_frame.position, second_frame.end - second_frame.position
+    at = second_frame.position
+    size = second_frame.end - second_frame.position
     flip(path, at + 105)
     report = kafkalite.check(path)
-    assert (report.ok, report.cannot_open) == (False, "")
+    assert report.ok is False
+    assert report.cannot_open == ""
     assert f"damaged: segment 1, byte {segment.byte_of(at)}, {size} bytes: no valid frame" in report.problems
     assert "unreadable: topic 't', partition 0: offsets 1 to 1" in report.problems
     flip(path, at + 105)

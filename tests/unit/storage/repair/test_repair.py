@@ -62,7 +62,9 @@ def test_healthy_store_is_unchanged(path: Path) -> None:
     shop(path)
     before = image(path)
     report = kafkalite.repair(path)
-    assert (report.ok, report.outcome, report.kept) == (True, "healthy", None)
+    assert report.ok is True
+    assert report.outcome == "healthy"
+    assert report.kept is None
     assert "is healthy" in str(report)
     assert image(path) == before
     assert_sound(path)
@@ -71,7 +73,9 @@ def test_healthy_store_is_unchanged(path: Path) -> None:
 def test_missing_index_is_rebuilt(path: Path, tmp_path: Path) -> None:
     path = copied(shop(path), tmp_path / "there", "copy")
     report = reported(path)
-    assert (report.outcome, report.problems, report.kept) == ("index", ["the index is missing"], None)
+    assert report.outcome == "index"
+    assert report.problems == ["the index is missing"]
+    assert report.kept is None
 
 
 def test_index_with_damaged_pages_is_rebuilt(path: Path) -> None:
@@ -114,7 +118,9 @@ def test_torn_tail_is_truncated_as_on_open(path: Path, tmp_path: Path, monkeypat
     reboot(monkeypatch)
     patch(path, batch_at(path, LOG, 5) + 60, b"torn")
     report = reported(path)
-    assert (report.outcome, report.lost, report.kept) == ("index", [], None)
+    assert report.outcome == "index"
+    assert report.lost == []
+    assert report.kept is None
     assert read(path) == [b"0", b"2", b"4", b"both", b"last", b"1", b"3", b"5", b"both", b"last"]
 
 
@@ -152,7 +158,10 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     assert report.outcome == "journal"
     assert report.lost == [LogRange(LOG + 1, 1, 1, "t", 1)]
     assert report.damages == [DamagedRange(1, segment.byte_of(at), size, "no valid frame")]
-    assert (report.damaged_bytes, report.torn, report.recovered, report.is_exact) == (size, [], [], True)
+    assert report.damaged_bytes == size
+    assert report.torn == []
+    assert report.recovered == []
+    assert report.is_exact is True
     assert "lost: topic 't', partition 1: offsets 1 to 1" in str(report)
     with kafkalite.connect(path, create=False) as store:
         records = list(store.topic("t").read(1))
@@ -213,7 +222,8 @@ def test_rest_of_a_torn_commit_is_kept_and_reported(path: Path) -> None:
     report = reported(path)
     assert report.lost == [LogRange(LOG, 3, 3, "t", 0)]
     (torn,) = report.torn
-    assert (torn.kept, torn.is_certain) == ((LogRange(LOG + 1, 3, 3, "t", 1),), True)
+    assert torn.kept == (LogRange(LOG + 1, 3, 3, "t", 1),)
+    assert torn.is_certain is True
     assert "torn: the commit that ends in segment 1" in str(report)
 
 
@@ -226,7 +236,8 @@ def test_a_commit_whose_last_frame_is_damaged_is_torn_too(path: Path) -> None:
 def test_offsets_at_the_end_of_a_log_are_known_from_the_damaged_header(path: Path) -> None:
     flip(path, batch_at(shop(path), LOG, 4) + BODY)
     report = reported(path)
-    assert (report.lost, report.is_exact) == ([LogRange(LOG, 4, 4, "t", 0)], True)
+    assert report.lost == [LogRange(LOG, 4, 4, "t", 0)]
+    assert report.is_exact is True
     with kafkalite.connect(path, create=False) as store:
         assert store.topic("t").append(b"new", partition=0).offset == 5
         assert store.check().ok
@@ -236,7 +247,8 @@ def test_untraceable_damage_is_reported_as_inexact(path: Path) -> None:
     at = batch_at(shop(path), LOG + 1, 4)
     zero(path, at, at + BODY)
     report = reported(path)
-    assert (report.lost, report.is_exact) == ([], False)
+    assert report.lost == []
+    assert report.is_exact is False
     assert "may be lost undetected" in str(report)
 
 
@@ -266,7 +278,8 @@ def test_a_deleted_topic_does_not_come_back(path: Path) -> None:
         store.delete_topic("gone")
     flip(path, batch_at(path, LOG + 1, 0) + BODY)
     report = reported(path)
-    assert (report.lost, report.recovered) == ([LogRange(LOG + 1, 0, 0, "t", 0)], [])
+    assert report.lost == [LogRange(LOG + 1, 0, 0, "t", 0)]
+    assert report.recovered == []
     with kafkalite.connect(path, create=False) as store:
         assert store.topics() == ["t"]
         assert any("deleted topics" in line for line in kafkalite.check(path).notes)
@@ -279,7 +292,9 @@ def test_damage_in_a_deleted_topic_loses_nothing(path: Path) -> None:
         store.delete_topic("gone")
     flip(path, batch_at(path, LOG, 1) + BODY)
     report = reported(path)
-    assert (report.outcome, report.lost, report.recovered) == ("journal", [], [])
+    assert report.outcome == "journal"
+    assert report.lost == []
+    assert report.recovered == []
 
 
 def test_a_damaged_log_id_names_no_new_log(path: Path) -> None:
@@ -288,7 +303,8 @@ def test_a_damaged_log_id_names_no_new_log(path: Path) -> None:
         store.topic("t").append(b"2")
     flip(path, batch_at(path, LOG, 0) + LOG_ID)
     report = reported(path)
-    assert (report.lost, report.recovered) == ([LogRange(LOG, 0, 0, "t", 0)], [])
+    assert report.lost == [LogRange(LOG, 0, 0, "t", 0)]
+    assert report.recovered == []
     assert_sound(path)
 
 
@@ -302,7 +318,9 @@ def test_store_id_is_recovered_from_segments_without_a_superblock(path: Path) ->
     with file.open("r+b") as stream:
         stream.write(os.urandom(superblock.SIZE))
     report = reported(path)
-    assert (report.outcome, report.lost, report.is_exact) == ("journal", [], False)
+    assert report.outcome == "journal"
+    assert report.lost == []
+    assert report.is_exact is False
     assert read(path) == before
     assert state_of(path).store_id == store_id
 
@@ -335,7 +353,8 @@ def test_damaged_segment_header_loses_no_records(path: Path) -> None:
     for number in (1, 2):
         flip(path, segment.position_of(number, 40))
     report = reported(path)
-    assert (report.lost, report.recovered) == ([], [])
+    assert report.lost == []
+    assert report.recovered == []
     assert [damage.what for damage in report.damages] == ["the segment's header is damaged"] * 2
     assert small_store.derive(path) == truth
 

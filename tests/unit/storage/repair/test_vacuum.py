@@ -36,7 +36,9 @@ def test_file_shrinks_to_its_contents(tmp_path: Path) -> None:
 def test_interleaved_removed_records_are_dropped(tmp_path: Path) -> None:
     path = tmp_path / "s.klite"
     with kafkalite.connect(path) as store:
-        kept, trimmed, gone = store.topic("kept"), store.topic("trimmed"), store.topic("gone")
+        kept = store.topic("kept")
+        trimmed = store.topic("trimmed")
+        gone = store.topic("gone")
         for number in range(20):
             kept.append(b"%d" % number * 20_000)
             trimmed.append(b"trimmed" * 3_000)
@@ -61,7 +63,9 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
     monkeypatch.setattr(Cleaner, "clean_for_space", lambda _: None)
     path = tmp_path / "s.klite"
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
-        kept, gone, busy = store.topic("kept"), store.topic("gone"), store.topic("busy")
+        kept = store.topic("kept")
+        gone = store.topic("gone")
+        busy = store.topic("busy")
 
         def fill(*topics: kafkalite.Topic[bytes, Any]) -> None:
             """A segment."""
@@ -81,7 +85,8 @@ def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(
         assert store.check().ok
     assert kafkalite.vacuum(path).bytes_after
     with kafkalite.connect(path) as store:
-        assert (store.topics(), store.topic("kept").end_offsets()) == (["busy", "kept"], {0: 8})
+        assert store.topics() == ["busy", "kept"]
+        assert store.topic("kept").end_offsets() == {0: 8}
 
 
 def test_a_file_does_not_get_longer(tmp_path: Path) -> None:

@@ -12,7 +12,8 @@ SEGMENT_BYTES = 512 * 1024
 def make(path: Path) -> int:
     """A store of which little is left; returns the length of its file."""
     with kafkalite.connect(path, segment_bytes=SEGMENT_BYTES) as store:
-        kept, busy = store.topic("kept", partitions=2), store.topic("busy", retention_bytes=1)
+        kept = store.topic("kept", partitions=2)
+        busy = store.topic("busy", retention_bytes=1)
         keyed = store.topic("keyed", cleanup_policy="compact")
         for number in range(30):
             kept.append(b"%d" % number, partition=number % 2)

@@ -25,7 +25,10 @@ class Leader:
         own = FollowerJournal(engine)
         own.begin(epoch)
         own.publish(own.end.position)
-        self.engine, self.followers, self.end, self.loses_answers = engine, followers, own.end, False
+        self.engine = engine
+        self.followers = followers
+        self.end = own.end
+        self.loses_answers = False
         self.ship()
         engine.committer.leadership = self
 

@@ -57,12 +57,10 @@ def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     assert contents(first) == contents(second)
     assert second.topic("keyed").get(b"3") == first.topic("keyed").get(b"3")
     first_positions, other = (engine_of(store).index.positions() for store in copies)
-    assert (first_positions.tail, first_positions.chain, first_positions.catalog, first_positions.era) == (
-        other.tail,
-        other.chain,
-        other.catalog,
-        1,
-    )
+    assert first_positions.tail == other.tail
+    assert first_positions.chain == other.chain
+    assert first_positions.catalog == other.catalog
+    assert first_positions.era == 1
 
 
 def test_building_a_key_index_reports_progress_for_each_batch(copies: list[Store]) -> None:
@@ -305,7 +303,8 @@ def test_the_index_of_a_killed_replica_without_commits_is_rebuilt(tmp_path: Path
 
 @pytest.mark.slow
 def test_key_histories_match_after_merging_deleting_and_a_failover(copies: list[Store]) -> None:
-    keys, expected = [b"a", b"b", b"c"], list[tuple[int, bytes]]()
+    keys = [b"a", b"b", b"c"]
+    expected = list[tuple[int, bytes]]()
     for epoch, gone in enumerate(keys, 1):
         leader, follower = copies if epoch % 2 else copies[::-1]
         engine_of(follower).follow()

@@ -19,7 +19,8 @@ def test_a_certificate_may_be_self_signed(tmp_path: Path, issue: Callable[..., P
     """As the guide has users make it."""
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
     command += ["-days", "30", "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"]
-    certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
+    certificate = tmp_path / "cert.pem"
+    key = tmp_path / "key.pem"
     subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)
     assert server_context(certificate, key).minimum_version == ssl.TLSVersion.TLSv1_2
     with pytest.raises(ConfigError, match=r"key in .*other\.pem' does not belong"):

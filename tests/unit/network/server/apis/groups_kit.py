@@ -20,7 +20,9 @@ def join(client: WireClient, version: int = JOIN_GROUP.last) -> Any:
     if version >= 4:
         assert joined.error_code == 79
         joined = client.call(JOIN_GROUP, join_request(joined.member_id), version)
-    assert (joined.error_code, joined.leader, joined.protocol_name) == (0, joined.member_id, "range")
+    assert joined.error_code == 0
+    assert joined.leader == joined.member_id
+    assert joined.protocol_name == "range"
     return joined
 
 

@@ -86,7 +86,8 @@ def records(response: Any) -> list[tuple[bytes, int]]:
     deliveries = []
     for topic in response.responses:
         for partition in topic.partitions:
-            assert (partition.error_code, partition.acknowledge_error_code) == (0, 0)
+            assert partition.error_code == 0
+            assert partition.acknowledge_error_code == 0
             counts = {
                 offset: acquired.delivery_count
                 for acquired in partition.acquired_records

@@ -133,7 +133,8 @@ def test_the_first_acl_cannot_lock_out_its_creator(store: kafkalite.Store, serve
 
 
 def test_no_later_change_locks_out_its_maker(store: kafkalite.Store, server: kafkalite.Server) -> None:
-    own, other = Acl("User:bob", "ALTER", "CLUSTER", "kafka-cluster"), Acl("User:*", "ALL", "CLUSTER", "kafka-cluster")
+    own = Acl("User:bob", "ALTER", "CLUSTER", "kafka-cluster")
+    other = Acl("User:*", "ALL", "CLUSTER", "kafka-cluster")
     store.admin.add_acls(own, other)
     login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "bob", "sasl.password": PASSWORD}
     with kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote:

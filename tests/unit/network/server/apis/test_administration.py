@@ -87,11 +87,15 @@ def test_topics_are_created_with_settings(client: WireClient, store: kafkalite.S
     assert create(client, "orders", 3, configs=configs, validate_only=True).error_code == 0
     assert store.topics() == []
     created = create(client, "orders", 3, configs=configs)
-    assert (created.error_code, created.num_partitions, created.replication_factor) == (0, 3, 1)
+    assert created.error_code == 0
+    assert created.num_partitions == 3
+    assert created.replication_factor == 1
     assert {config.name: config.value for config in created.configs}["retention.ms"] == "5000"
     settings = store.topic("orders", partitions=3).settings
-    assert (settings["cleanup_policy"], settings["compression_type"]) == ("compact,delete", "none")
-    assert (settings["retention_ms"], settings["max_message_bytes"]) == (5000, 1 << 20)
+    assert settings["cleanup_policy"] == "compact,delete"
+    assert settings["compression_type"] == "none"
+    assert settings["retention_ms"] == 5000
+    assert settings["max_message_bytes"] == 1 << 20
 
 
 @pytest.mark.parametrize(
@@ -136,7 +140,9 @@ def test_create_partitions_delete_records_and_delete_topics(client: WireClient, 
         request = CreatePartitionsRequest(topics=[expansion], timeout_ms=1000, validate_only=False)
         return client.call(CREATE_PARTITIONS, request).results[0].error_code
 
-    assert [grow(3), grow(3), topic.partition_count] == [0, 37, 3]
+    assert grow(3) == 0
+    assert grow(3) == 37
+    assert topic.partition_count == 3
     deletions = [
         DeleteRecordsPartition(partition_index=number, offset=offset)
         for number, offset in ((0, 2), (0, -1), (0, 9), (7, 0))
@@ -161,17 +167,24 @@ def test_settings_of_topics_are_changed_one_by_one_or_all(client: WireClient, st
         request = IncrementalAlterConfigsRequest(resources=[resource], validate_only=False)
         return client.call(INCREMENTAL_ALTER_CONFIGS, request).responses[0].error_code
 
-    assert [change("retention.bytes", SET, "7"), change("cleanup.policy", APPEND, "compact")] == [0, 0]
-    assert (topic.settings["retention_bytes"], topic.settings["cleanup_policy"]) == (7, "compact,delete")
-    assert [change("cleanup.policy", SUBTRACT, "delete"), change("retention.ms", DELETE, None)] == [0, 0]
-    assert (topic.settings["retention_ms"], topic.settings["cleanup_policy"]) == (-1, "compact")
-    assert [change("retention.ms", APPEND, "1"), change("x", SET, "1"), change("x", SET, "1", BROKER)] == [40, 40, 42]
+    assert change("retention.bytes", SET, "7") == 0
+    assert change("cleanup.policy", APPEND, "compact") == 0
+    assert topic.settings["retention_bytes"] == 7
+    assert topic.settings["cleanup_policy"] == "compact,delete"
+    assert change("cleanup.policy", SUBTRACT, "delete") == 0
+    assert change("retention.ms", DELETE, None) == 0
+    assert topic.settings["retention_ms"] == -1
+    assert topic.settings["cleanup_policy"] == "compact"
+    assert change("retention.ms", APPEND, "1") == 40
+    assert change("x", SET, "1") == 40
+    assert change("x", SET, "1", BROKER) == 42
     resource = Resource(resource_type=TOPIC, resource_name="orders", configs=[Config(name="retention.ms", value="9")])
     for is_trial, kept in ((True, 7), (False, -1)):
         request = AlterConfigsRequest(resources=[resource], validate_only=is_trial)
         assert client.call(ALTER_CONFIGS, request).responses[0].error_code == 0
         assert topic.settings["retention_bytes"] == kept
-    assert (topic.settings["retention_ms"], topic.settings["cleanup_policy"]) == (9, "delete")
+    assert topic.settings["retention_ms"] == 9
+    assert topic.settings["cleanup_policy"] == "delete"
 
 
 def test_settings_are_described(client: WireClient, store: kafkalite.Store) -> None:
@@ -210,13 +223,17 @@ def test_a_broker_describes_the_address_that_it_advertises(client: WireClient, s
     keys = ["advertised.listeners"]
     resource = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=keys)
     (config,) = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[resource])).results[0].configs
-    assert (config.value, config.config_source) == (f"PLAINTEXT://{server.bootstrap}", 4)  # STATIC_BROKER_CONFIG
+    # STATIC_BROKER_CONFIG.
+    assert config.value == f"PLAINTEXT://{server.bootstrap}"
+    assert config.config_source == 4
 
 
 def test_the_cluster_is_this_server(client: WireClient, server: Server) -> None:
     cluster = client.call(DESCRIBE_CLUSTER, DescribeClusterRequest(include_cluster_authorized_operations=False))
     (broker,) = cluster.brokers
-    assert (broker.host, broker.port, cluster.controller_id) == (server.host, server.port, broker.broker_id)
+    assert broker.host == server.host
+    assert broker.port == server.port
+    assert cluster.controller_id == broker.broker_id
     controllers = DescribeClusterRequest(include_cluster_authorized_operations=False, endpoint_type=2)
     assert client.call(DESCRIBE_CLUSTER, controllers).error_code == 114
 
@@ -230,8 +247,10 @@ def test_the_server_is_its_only_controller_and_leads_every_partition(
     ]
     response = client.call(DESCRIBE_QUORUM, DescribeQuorumRequest(topics=requested_topics))
     (quorum,), (unknown,) = (topic.partitions for topic in response.topics)
-    (voter,), (node,) = quorum.current_voters, response.nodes
-    assert (quorum.leader_id, voter.replica_id) == (node.node_id, node.node_id)
+    (voter,) = quorum.current_voters
+    (node,) = response.nodes
+    assert quorum.leader_id == node.node_id
+    assert voter.replica_id == node.node_id
     assert voter.log_end_offset == quorum.high_watermark > 0
     assert node.listeners[0].port == server.port
     assert unknown.error_code == 3
@@ -256,7 +275,8 @@ def test_partitions_are_described_page_by_page(client: WireClient, store: kafkal
         cursor = page.next_cursor
     assert pages == [[("a", 0), ("a", 1)], [("a", 2), ("b", 0)], [("b", 1)]]
     missing = client.call(DESCRIBE_TOPIC_PARTITIONS, DescribeTopicPartitionsRequest(topics=[Named(name="x")])).topics[0]
-    assert (missing.error_code, missing.topic_id) == (3, NO_UUID)
+    assert missing.error_code == 3
+    assert missing.topic_id == NO_UUID
 
 
 def test_sizes_and_producers_are_described(client: WireClient, store: kafkalite.Store) -> None:
@@ -271,7 +291,8 @@ def test_sizes_and_producers_are_described(client: WireClient, store: kafkalite.
     request = DescribeProducersRequest(topics=[TopicRequest(name="orders", partition_indexes=[0, 1, 2])])
     first, second, third = client.call(DESCRIBE_PRODUCERS, request).topics[0].partitions
     assert [(producer.producer_id, producer.last_sequence) for producer in first.active_producers] == [(7, 1)]
-    assert (second.active_producers, third.error_code) == ((), 3)
+    assert second.active_producers == ()
+    assert third.error_code == 3
 
 
 @pytest.mark.parametrize("node_id", [0, 7])

@@ -69,7 +69,8 @@ def test_a_batch_has_the_limits_of_produce(store: kafkalite.Store, client: WireC
         [batch(store, [b""], "wide", due=due, codec=ZSTD, headers=headers)] * 3,
     ):
         (result,) = commit(client, *batches).results
-        assert (result.status, result.failure.error_code) == (Status.REFUSED, MESSAGE_TOO_LARGE)
+        assert result.status == Status.REFUSED
+        assert result.failure.error_code == MESSAGE_TOO_LARGE
     fitting = batch(store, [bytes(1000)], due=due), batch(store, [bytes(500)] * 32, due=due, codec=ZSTD)
     assert commit(client, *fitting).results[0].status == Status.STORED
     assert (topic.scheduled_count() if due else topic.end_offsets()[0]) == 33
@@ -95,7 +96,8 @@ def test_invalid_schedule_ids_are_refused(store: kafkalite.Store, client: WireCl
         invalid = batch(store, [b"x"])
         invalid.schedule_ids = ids
         assert commit(client, invalid).results[0].failure.error_code == INVALID_REQUEST
-    assert (store.topic("t").scheduled_count(), store.topic("t").end_offsets()) == (0, {0: 0})
+    assert store.topic("t").scheduled_count() == 0
+    assert store.topic("t").end_offsets() == {0: 0}
 
 
 def test_a_cancellation_needs_write_and_removes_one_record_of_its_topic(
@@ -110,7 +112,8 @@ def test_a_cancellation_needs_write_and_removes_one_record_of_its_topic(
     store.admin.add_acls(Acl(EVERYONE, "READ", "TOPIC", "t"), Acl(EVERYONE, "WRITE", "TOPIC", "own"))
     assert cancel("t", 1) == "StorePermissionError"
     assert [cancel("own", epoch) for epoch in (2, 3, 4)] == [None, None, "NotScheduledError"]
-    assert (store.topic("t").scheduled_count(), store.topic("own").scheduled_count()) == (1, 0)
+    assert store.topic("t").scheduled_count() == 1
+    assert store.topic("own").scheduled_count() == 0
 
 
 def test_a_producer_id_from_a_fetch_forges_no_receipt(store: kafkalite.Store, client: WireClient) -> None:
@@ -122,10 +125,8 @@ def test_a_producer_id_from_a_fetch_forges_no_receipt(store: kafkalite.Store, cl
     commit(client, epoch=1, groups=group("billing"))
     commit(client, batch(store, [b"forged"], "own", due=True), producer_id=seen, epoch=2)
     commit(client, batch(store, [b"job"], due=True), epoch=2)
-    assert ([info.group_id for info in store.admin.groups()], store.topic("t").scheduled_count()) == (
-        ["billing", "own"],
-        1,
-    )
+    assert [info.group_id for info in store.admin.groups()] == ["billing", "own"]
+    assert store.topic("t").scheduled_count() == 1
 
 
 def test_a_forgotten_transactional_id_does_not_adopt_a_chosen_producer_id(
@@ -152,7 +153,10 @@ def test_the_id_of_an_absent_static_member_is_refused_elsewhere(store: kafkalite
         return int(client.call(CONSUMER_GROUP_HEARTBEAT, request, 1).error_code)
 
     store.topic("t")
-    assert [beat("g", 0), beat("g", -2), beat("other", 0), beat("g", 0)] == [0, 0, INVALID_REQUEST, 0]
+    assert beat("g", 0) == 0
+    assert beat("g", -2) == 0
+    assert beat("other", 0) == INVALID_REQUEST
+    assert beat("g", 0) == 0
 
 
 def test_only_an_administrator_writes_definitions_of_queries(store: kafkalite.Store, client: WireClient) -> None:

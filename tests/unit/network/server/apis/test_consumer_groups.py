@@ -68,13 +68,18 @@ def test_a_client_joins_commits_and_leaves(client: WireClient, store: kafkalite.
     topic_id = store.topic("orders", partitions=2)._state.topic_id
     joined = join(client, "" if version == 0 else "one", version)
     (assigned,) = joined.assignment.topic_partitions
-    assert (joined.error_code, joined.member_epoch, joined.heartbeat_interval_ms) == (0, 1, 5000)
-    assert (assigned.topic_id, list(assigned.partitions)) == (topic_id, [0, 1])
+    assert joined.error_code == 0
+    assert joined.member_epoch == 1
+    assert joined.heartbeat_interval_ms == 5000
+    assert assigned.topic_id == topic_id
+    assert list(assigned.partitions) == [0, 1]
     member_id = joined.member_id
     has = [TopicPartitions(topic_id=topic_id, partitions=[0, 1])]
     assert beat(client, member_id, 1, version, topic_partitions=has).assignment is None
-    assert (commit(client, member_id, 1, 5), committed(client, member_id, 1)) == (0, 5)
-    assert (commit(client, member_id, 2, 6), committed(client, member_id, 2)) == (113, -113)
+    assert commit(client, member_id, 1, 5) == 0
+    assert committed(client, member_id, 1) == 5
+    assert commit(client, member_id, 2, 6) == 113
+    assert committed(client, member_id, 2) == -113
     assert beat(client, member_id, 3, version).error_code == 110
     assert beat(client, member_id, -1, version).member_epoch == -1
     assert beat(client, member_id, 1, version).error_code == 25
@@ -117,8 +122,11 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
         beat(client, "one", 1, topic_partitions=[TopicPartitions(topic_id=topic_id, partitions=[kept])])
         request = ConsumerGroupDescribeRequest(group_ids=["g", "missing", ""])
         described, missing, invalid = client.call(CONSUMER_GROUP_DESCRIBE, request).groups
-        assert (missing.error_code, invalid.error_code) == (69, 24)
-        assert (described.group_state, described.group_epoch, described.assignment_epoch) == ("Stable", 2, 2)
+        assert missing.error_code == 69
+        assert invalid.error_code == 24
+        assert described.group_state == "Stable"
+        assert described.group_epoch == 2
+        assert described.assignment_epoch == 2
         shown = {
             member.member_id: (
                 member.client_host,
@@ -129,7 +137,9 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
         }
         assert shown == {"one": ("/127.0.0.1", None, [kept]), group.member_id: ("/local", "desk", [1 - kept])}
         (listed,) = client.call(LIST_GROUPS, ListGroupsRequest(types_filter=["consumer"])).groups
-        assert (listed.group_id, listed.group_state, listed.protocol_type) == ("g", "Stable", "consumer")
+        assert listed.group_id == "g"
+        assert listed.group_state == "Stable"
+        assert listed.protocol_type == "consumer"
         assert len(client.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["g"])).groups[0].members) == 2
         assert client.call(DELETE_GROUPS, DeleteGroupsRequest(groups_names=["g"])).results[0].error_code == 68
 
@@ -183,7 +193,8 @@ def test_a_group_whose_members_are_not_consumers_changes_its_type_only_when_empt
     assert described.error_code == 69
     client.call(LEAVE_GROUP, LeaveGroupRequest(group_id="g", members=[MemberIdentity(member_id=joined.member_id)]))
     again = join(client)
-    assert (again.error_code, committed(client, "one", again.member_epoch)) == (0, 7)
+    assert again.error_code == 0
+    assert committed(client, "one", again.member_epoch) == 7
 
 
 def test_clients_learn_that_there_are_consumer_groups(client: WireClient) -> None:

@@ -16,7 +16,9 @@ def test_a_client_reads_what_clients_and_embedded_producers_append(client: WireC
     wire = sent(b"one", b"two")
     produce(client, "orders", wire)
     fetched = fetch(client, "orders", 0)
-    assert (fetched.high_watermark, fetched.last_stable_offset, fetched.log_start_offset) == (3, 3, 0)
+    assert fetched.high_watermark == 3
+    assert fetched.last_stable_offset == 3
+    assert fetched.log_start_offset == 0
     raw = b"".join(fetched.records or ())
     assert raw.endswith(wire[21:])  # stored and sent as it came, but for its place
     first = len(raw) - len(wire)
@@ -45,7 +47,8 @@ def test_a_fetch_waits_for_min_bytes(client: WireClient, server: kafkalite.Serve
 def test_a_fetch_returns_after_max_wait_ms(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders")
     fetched = fetch(client, "orders", 0, max_wait_ms=10)
-    assert (fetched.error_code, b"".join(fetched.records or ())) == (0, b"")
+    assert fetched.error_code == 0
+    assert b"".join(fetched.records or ()) == b""
 
 
 def test_a_fetch_ends_when_its_topic_is_deleted(
@@ -78,7 +81,9 @@ def test_an_error_ends_the_wait(
 def test_sessions_are_declined(client: WireClient, store: kafkalite.Store) -> None:
     store.topic("orders")
     begun = client.call(FETCH, fetch_request("orders", 0, session_epoch=0), BY_NAME)
-    assert (begun.error_code, begun.session_id, len(begun.responses)) == (0, 0, 1)
+    assert begun.error_code == 0
+    assert begun.session_id == 0
+    assert len(begun.responses) == 1
     assert client.call(FETCH, fetch_request("orders", 0, session_id=7, session_epoch=1), BY_NAME).error_code == 70
 
 

@@ -93,7 +93,8 @@ def test_a_member_joins_works_and_leaves(client: WireClient, store: kafkalite.St
         group_id="g", member_id=joined.member_id, members=[MemberIdentity(member_id=joined.member_id)]
     )
     left = client.call(LEAVE_GROUP, leaving, version(LEAVE_GROUP))
-    assert (left.error_code, [member.error_code for member in left.members]) == (0, [0] if newest else [])
+    assert left.error_code == 0
+    assert [member.error_code for member in left.members] == ([0] if newest else [])
     assert client.call(HEARTBEAT, beat, version(HEARTBEAT)).error_code == 25
 
 
@@ -160,8 +161,10 @@ def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Stor
         embedded, classic, missing = client.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=groups)).groups
         assert client.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["missing"]), 5).groups[0].error_code == 0
     assert ConsumerProtocolAssignment.read(embedded.members[0].member_assignment).partitions == {"orders": (0,)}
-    assert (classic.members[0].member_id, classic.members[0].member_assignment) == (joined.member_id, b"all")
-    assert (missing.error_code, missing.group_state) == (69, "Dead")
+    assert classic.members[0].member_id == joined.member_id
+    assert classic.members[0].member_assignment == b"all"
+    assert missing.error_code == 69
+    assert missing.group_state == "Dead"
 
 
 def test_groups_and_their_offsets_are_deleted_when_they_are_empty(client: WireClient, store: kafkalite.Store) -> None:

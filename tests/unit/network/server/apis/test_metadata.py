@@ -56,7 +56,9 @@ def test_the_server_coordinates_every_group(client: WireClient, server: Server, 
     request = FindCoordinatorRequest(key="billing", coordinator_keys=["billing", "mail"])
     response = client.call(FIND_COORDINATOR, request, version)
     for coordinator in response.coordinators if version else [response]:
-        assert (coordinator.error_code, coordinator.host, coordinator.port) == (0, server.host, server.port)
+        assert coordinator.error_code == 0
+        assert coordinator.host == server.host
+        assert coordinator.port == server.port
     if version:
         of_share_group = FindCoordinatorRequest(key_type=2, coordinator_keys=["g"])
         assert client.call(FIND_COORDINATOR, of_share_group).coordinators[0].error_code == 42

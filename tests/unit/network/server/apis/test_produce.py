@@ -13,7 +13,8 @@ def test_embedded_readers_see_what_clients_append(client: WireClient, store: kaf
     topic = store.topic("orders")
     topic.append(b"embedded")
     outcome = produce(client, "orders", sent(b"one", b"two"))
-    assert (outcome.error_code, outcome.base_offset) == (0, 1)
+    assert outcome.error_code == 0
+    assert outcome.base_offset == 1
     assert [record.value for record in topic.read()] == [b"embedded", b"one", b"two"]
 
 
@@ -26,7 +27,8 @@ def test_a_topic_can_be_named_by_its_id(client: WireClient, store: kafkalite.Sto
             acks=1, timeout_ms=1000, topic_data=[TopicProduceData(topic_id=topic_id, partition_data=data)]
         )
         (topic,) = client.call(PRODUCE, request).responses
-        assert (topic.topic_id, topic.partition_responses[0].error_code) == (topic_id, code)
+        assert topic.topic_id == topic_id
+        assert topic.partition_responses[0].error_code == code
     assert store.topic("orders").end_offsets() == {0: 1}
 
 

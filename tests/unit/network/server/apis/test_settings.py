@@ -59,7 +59,8 @@ def test_the_responses_are_those_of_apache_kafka(script: Script, part: str) -> N
         default = '["share.auto.offset.reset", "{}", 5]'.format
         kafka = json.loads(json.dumps(kafka).replace(default("latest"), default("earliest")))
     elif part == "effects":  # Kafka 4 lowers the minimum to the replication factor, and so breaks its promise
-        assert (kafka.pop("min.insync.replicas"), ours.pop("min.insync.replicas")) == ([0, 0], [19, 0])
+        assert kafka.pop("min.insync.replicas") == [0, 0]
+        assert ours.pop("min.insync.replicas") == [19, 0]
     assert {label: outcome for label, outcome in ours.items() if outcome != kafka[label]} == {}
     assert ours.keys() == kafka.keys()
 
@@ -82,7 +83,8 @@ def test_settings_survive_a_restart_and_a_backup(tmp_path: Path, script_of: Call
 
 
 def test_the_python_api_obeys_timestamp_limits_that_were_set(store: kafkalite.Store, script: Script) -> None:
-    topic, now = store.topic("t"), clock.now_ms()
+    topic = store.topic("t")
+    now = clock.now_ms()
     topic.append(b"no limit was set", timestamp_ms=now * 1000)
     topic.alter(message_timestamp_after_max_ms=HOUR, message_timestamp_before_max_ms=HOUR)
     for wrong, setting in ((now + 2 * HOUR, "after"), (now - 2 * HOUR, "before")):
@@ -110,7 +112,8 @@ def test_the_python_api_refuses_to_append_with_too_few_replicas(store: kafkalite
 )
 def test_a_topic_can_require_flushes(tmp_path: Path, settings: dict[str, Any], expected: list[bool]) -> None:
     with kafkalite.connect(tmp_path / "s", durability="none") as store:
-        topic, flushed = store.topic("t", **settings), []
+        topic = store.topic("t", **settings)
+        flushed = []
         for _ in expected:
             topic.append(b"x")
             positions = engine_of(store).positions()
@@ -139,7 +142,8 @@ def test_a_client_s_batches_are_stored_with_the_topic_s_codec(
 def test_a_share_group_starts_where_its_setting_says(
     store: kafkalite.Store, script: Script, policy: str, expected: list[bytes]
 ) -> None:
-    topic, empty = store.topic("t"), store.topic("empty")
+    topic = store.topic("t")
+    empty = store.topic("empty")
     topic.append(b"old", timestamp_ms=clock.now_ms() - 2 * HOUR)
     topic.append(b"recent")
     assert script.alter(GROUP, "g", ("share.auto.offset.reset", SET, policy)) == 0
@@ -168,7 +172,8 @@ def test_heartbeats_follow_the_group_s_settings(script: Script) -> None:
     assert script.alter(GROUP, "s", ("share.heartbeat.interval.ms", SET, "7000")) == 0
     join = {"member_id": "m", "member_epoch": 0, "subscribed_topic_names": [topic]}
     consumer = script.call(68, group_id="c", rebalance_timeout_ms=1000, topic_partitions=[], **join)
-    assert (consumer.heartbeat_interval_ms, script.call(76, group_id="s", **join).heartbeat_interval_ms) == (6000, 7000)
+    assert consumer.heartbeat_interval_ms == 6000
+    assert script.call(76, group_id="s", **join).heartbeat_interval_ms == 7000
 
 
 def test_the_server_s_limits_can_be_set_and_are_described(

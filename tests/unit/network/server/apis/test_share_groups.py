@@ -103,7 +103,9 @@ def test_accepted_and_rejected_records_are_done_and_released_ones_come_again(
     assert consumer.acknowledge((1, 1, [ACCEPT])).responses[0].partitions[0].error_code == 0
     assert consumer.take() == []
     (group,) = store.admin.groups()
-    assert (group.type, group.state, group.lag) == ("Share", "Stable", 0)
+    assert group.type == "Share"
+    assert group.state == "Stable"
+    assert group.lag == 0
 
 
 def test_a_request_needs_the_present_session_epoch(topic: Any, worker: Callable[..., Worker]) -> None:
@@ -148,7 +150,8 @@ def test_a_session_has_a_partition_limit(topic: Any, worker: Callable[..., Worke
 
 def test_records_of_others_cannot_be_acknowledged(topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append_many([b"a", b"b"])
-    first, second = worker(), worker("two")
+    first = worker()
+    second = worker("two")
     assert first.take(max_records=1, **RECORD_LIMIT) == [(b"a", 1)]
     assert second.take() == [(b"b", 1)]
     assert second.acknowledge((0, 1, [ACCEPT])).responses[0].partitions[0].error_code == INVALID_RECORD_STATE
@@ -163,7 +166,8 @@ def test_kafka_clients_and_embedded_workers_share_one_queue(
     assert consumer.take(max_records=1, **RECORD_LIMIT) == [(b"a", 1)]
     with store.share_group("g", topic) as group:
         (mail,) = group.poll(timeout=0, max_records=1)
-        assert (mail.value, mail.delivery_count) == (b"b", 1)
+        assert mail.value == b"b"
+        assert mail.delivery_count == 1
         assert consumer.take() == [(b"c", 1)]
         group.release(mail)
         group.commit()
@@ -192,7 +196,8 @@ def test_a_wait_ends_when_a_record_is_appended(topic: Any, worker: Callable[...,
 @pytest.mark.usefixtures("_few")
 def test_a_wait_ends_when_a_record_is_released(topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append(b"a")
-    first, second = worker(), worker("two")
+    first = worker()
+    second = worker("two")
     first.take()
     second.wire.send(SHARE_FETCH, second.request(max_wait_ms=LONG_MS), 1)
     first.acknowledge((0, 0, [RELEASE]))
@@ -228,7 +233,8 @@ def test_a_lock_can_be_renewed(store: kafkalite.Store, topic: Any, worker: Calla
 
 
 def test_a_worker_follows_the_group_s_settings(client: WireClient, topic: Any, worker: Callable[..., Worker]) -> None:
-    script, consumer = Script(client), worker()
+    script = Script(client)
+    consumer = worker()
     settings = {
         "share.auto.offset.reset": "latest",
         "share.delivery.count.limit": "2",
@@ -240,14 +246,16 @@ def test_a_worker_follows_the_group_s_settings(client: WireClient, topic: Any, w
     assert consumer.take() == []
     topic.append(b"a")
     response = consumer.fetch()
-    assert (records(response), response.acquisition_lock_timeout_ms) == ([(b"a", 1)], 20_000)
+    assert records(response) == [(b"a", 1)]
+    assert response.acquisition_lock_timeout_ms == 20_000
     assert consumer.acknowledge((1, 1, [RENEW]), version=2).responses[0].partitions[0].error_code == 121
     assert consumer.take((1, 1, [RELEASE])) == [(b"a", 2)]
     assert consumer.take((1, 1, [RELEASE])) == []
 
 
 def test_a_group_can_read_an_open_transaction(client: WireClient, topic: Any, worker: Callable[..., Worker]) -> None:
-    script, consumer = Script(client), worker()
+    script = Script(client)
+    consumer = worker()
     producer = script.call(22, transactional_id="x", transaction_timeout_ms=LONG_MS)
     batch = one_record_batch(None, b"open", (producer.producer_id, producer.producer_epoch), 0, is_transactional=True)
     data = {"name": topic.name, "partition_data": [{"index": 0, "records": batch}]}
@@ -259,7 +267,8 @@ def test_a_group_can_read_an_open_transaction(client: WireClient, topic: Any, wo
 
 def test_a_disconnected_worker_loses_its_records(topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append_many([b"a", b"b"])
-    first, second = worker(), worker("two")
+    first = worker()
+    second = worker("two")
     assert len(first.take()) == 2
     first.wire.socket.close()
     assert second.take(max_wait_ms=LONG_MS) == [(b"a", 2), (b"b", 2)]
@@ -285,7 +294,8 @@ def test_records_after_a_damaged_batch_are_delivered() -> None:
         state = engine_of(store).topic("mails")
         engine_of(store).commit(Operation([Append(state.log_id(0), seal(b"no records", 1, 0, 0), state)]))
         topic.append(b"b")
-        codes, done = list[int](), set[int]()
+        codes = list[int]()
+        done = set[int]()
         with closing(Worker(server, topic)) as consumer:
             while not codes or store.admin.groups()[0].lag:
                 (partition,) = consumer.fetch().responses[0].partitions
@@ -293,7 +303,8 @@ def test_records_after_a_damaged_batch_are_delivered() -> None:
                 for run in partition.acquired_records:
                     done.add(run.first_offset)
                     consumer.acknowledge((run.first_offset, run.last_offset, [ACCEPT]))
-        assert (done, codes.count(CORRUPT_MESSAGE)) == ({0, 2}, 5)
+        assert done == {0, 2}
+        assert codes.count(CORRUPT_MESSAGE) == 5
 
 
 def test_a_follower_redirects_clients(
@@ -307,7 +318,8 @@ def test_a_follower_redirects_clients(
 
 def test_records_of_a_closed_session_count_as_delivered(topic: Any, worker: Callable[..., Worker]) -> None:
     topic.append_many([b"a", b"b"])
-    first, second = worker(), worker("two")
+    first = worker()
+    second = worker("two")
     first.take()
     first.acknowledge((0, 0, [ACCEPT]), epoch=-1)
     assert second.take() == [(b"b", 2)]
@@ -414,7 +426,8 @@ def test_tools_see_the_group_and_its_members(store: kafkalite.Store, topic: Any,
         ]
         response = consumer.wire.call(SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest(group_ids=["g", "none"]))
     described, unknown = response.groups
-    assert (described.group_state, unknown.error_code) == ("Stable", GROUP_ID_NOT_FOUND)
+    assert described.group_state == "Stable"
+    assert unknown.error_code == GROUP_ID_NOT_FOUND
     members = {member.member_id: member for member in described.members}
     assert members["one"].client_id == "test"
     assert list(members["one"].assignment.topic_partitions[0].partitions) == [0]
@@ -465,9 +478,11 @@ def test_tools_see_and_change_the_offsets_of_a_group_without_members(
     store.topic("other")
     assert described() == {"mails": (2, 1, 0)}
     assert described("mails", "other", "none") == {"mails": (2, 1, 0), "other": (-1, -1, 0), "none": (-1, -1, 0)}
-    assert (altered("g", 0), deleted("mails")) == (NON_EMPTY_GROUP, [NON_EMPTY_GROUP])
+    assert altered("g", 0) == NON_EMPTY_GROUP
+    assert deleted("mails") == [NON_EMPTY_GROUP]
     consumer.acknowledge(epoch=-1)
-    assert (altered("new", 0), altered("g", 1)) == (0, 0)
+    assert altered("new", 0) == 0
+    assert altered("g", 1) == 0
     assert described() == {"mails": (1, 2, 0)}
     assert consumer.take(epoch=0) == [(b"b", 1), (b"c", 1)]
     consumer.acknowledge((1, 2, [ACCEPT]), epoch=-1)
@@ -482,7 +497,8 @@ def test_a_worker_needs_permissions_on_the_group_and_the_topic(
     topic.append(b"a")
     consumer = worker()
     store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
-    assert (consumer.beat(0, "mails").error_code, consumer.fetch().error_code) == (GROUP_REFUSED, GROUP_REFUSED)
+    assert consumer.beat(0, "mails").error_code == GROUP_REFUSED
+    assert consumer.fetch().error_code == GROUP_REFUSED
     assert consumer.acknowledge(epoch=1).error_code == GROUP_REFUSED
     store.admin.add_acls(Acl("User:ANONYMOUS", "READ", "GROUP", "g"))
     store.admin.delete_acls(Acl("User:ANONYMOUS", "READ", "TOPIC", "mails"))
@@ -512,7 +528,8 @@ def test_an_assigned_topic_is_forgotten_with_its_group(
     first = consumer.beat(0, "mails").member_epoch
     consumer.beat(-1)
     (group,) = store.admin.groups()
-    assert (group.epoch, [partition.topic for partition in group.partitions]) == (first + 1, ["mails"])
+    assert group.epoch == first + 1
+    assert [partition.topic for partition in group.partitions] == ["mails"]
     store.admin.delete_group("g")
     assert consumer.beat(0, "other").member_epoch == first
     assert store.admin.groups()[0].partitions == ()
@@ -526,7 +543,8 @@ def test_a_deleted_topic_is_reported_to_its_workers(
     consumer.take()
     store.delete_topic("mails")
     (partition,) = consumer.fetch((0, 0, [ACCEPT])).responses[0].partitions
-    assert (partition.error_code, partition.acknowledge_error_code) == (UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_ID)
+    assert partition.error_code == UNKNOWN_TOPIC_ID
+    assert partition.acknowledge_error_code == UNKNOWN_TOPIC_ID
     (partition,) = consumer.fetch(topics=()).responses[0].partitions
     assert partition.error_code == UNKNOWN_TOPIC_ID, "until the client forgets it"
     forgotten = ForgottenTopic(topic_id=consumer.topic_id, partitions=[0])
@@ -551,7 +569,8 @@ def test_the_assignment_is_resent_after_a_lost_response(topic: Any, worker: Call
     missed = consumer.beat(before, "mails")
     assert missed.member_epoch == before + 1
     repeated = consumer.beat(before, "mails")
-    assert (repeated.member_epoch, repeated.assignment) == (missed.member_epoch, missed.assignment)
+    assert repeated.member_epoch == missed.member_epoch
+    assert repeated.assignment == missed.assignment
     assert consumer.beat(repeated.member_epoch).assignment is None
 
 
@@ -562,7 +581,8 @@ def test_a_member_may_miss_several_epochs(topic: Any, worker: Callable[..., Work
     for name in ("two", "three"):
         worker(name).beat(0, "mails")
         repeated = consumer.beat(before)
-        assert (repeated.error_code, repeated.assignment) == (0, missed.assignment)
+        assert repeated.error_code == 0
+        assert repeated.assignment == missed.assignment
     assert consumer.beat(repeated.member_epoch).assignment is None
     assert consumer.beat(before).error_code == ErrorCode.FENCED_MEMBER_EPOCH
 
@@ -576,7 +596,9 @@ def test_a_member_that_leaves_while_another_is_removed_stops_nothing(
     first.beat(0, "mails")
     second.beat(0, "mails")
     silent, leaving = (server._broker.share_groups._sessions["g", name] for name in names)
-    begun, has_left, end = threading.Event(), threading.Event(), silent.member.end
+    begun = threading.Event()
+    has_left = threading.Event()
+    end = silent.member.end
 
     def end_slowly() -> None:
         begun.set()
@@ -588,7 +610,8 @@ def test_a_member_that_leaves_while_another_is_removed_stops_nothing(
     begun.wait()
     assert second.beat(-1).error_code == 0
     has_left.set()
-    three, four = worker("three"), worker("four")
+    three = worker("three")
+    four = worker("four")
     three.take()
     three.wire.socket.close()
     assert four.take(max_wait_ms=LONG_MS) == [(b"a", 2)]

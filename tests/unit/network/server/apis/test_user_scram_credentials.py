@@ -18,7 +18,8 @@ from tests.kit.wire_client import WireClient
 from tests.unit.network.server.security.kit import log_in
 
 admin = pytest.importorskip("confluent_kafka.admin")
-SHA_256, SHA_512 = admin.ScramMechanism.SCRAM_SHA_256, admin.ScramMechanism.SCRAM_SHA_512
+SHA_256 = admin.ScramMechanism.SCRAM_SHA_256
+SHA_512 = admin.ScramMechanism.SCRAM_SHA_512
 
 
 def connected(server: kafkalite.Server, name: str, password: str, mechanism: str = "PLAIN") -> Any:

@@ -75,7 +75,8 @@ def member(groups: ClassicGroups, group_id: str = "g") -> str:
     joined = join(groups, group_id=group_id)
     member_id: str = joined.member_id
     synced = ask(groups, ClassicSync(next(numbers), member_id, joined.generation, {member_id: ALL}), group_id)
-    assert (synced.code, synced.assignment) == (ErrorCode.NONE, ALL)
+    assert synced.code == ErrorCode.NONE
+    assert synced.assignment == ALL
     return member_id
 
 
@@ -83,9 +84,14 @@ def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: C
     member_id = member(served)
     assert served.commit("g", {T0: Committed(1, "said")}, member_id, 1) == {T0: ErrorCode.NONE}
     (info,) = store.admin.groups()
-    assert (info.group_id, info.type, info.state, info.epoch, info.lag) == ("g", "Classic", "Stable", 1, 2)
+    assert info.group_id == "g"
+    assert info.type == "Classic"
+    assert info.state == "Stable"
+    assert info.epoch == 1
+    assert info.lag == 2
     (shown,) = info.members
-    assert (shown.member_id, shown.partitions) == (member_id, (T0, TopicPartition("t", 1)))
+    assert shown.member_id == member_id
+    assert shown.partitions == (T0, TopicPartition("t", 1))
     assert [(partition.committed, partition.end, partition.owner) for partition in info.partitions] == [
         (1, 3, member_id),
         (None, 0, member_id),
@@ -95,7 +101,8 @@ def test_a_classic_group_is_shown_with_its_lag(store: kafkalite.Store, served: C
 
 def test_refused_commits_have_error_codes(served: ClassicGroups) -> None:
     member_id = member(served)
-    unknown, large = TopicPartition("t", 7), TopicPartition("t", 1)
+    unknown = TopicPartition("t", 7)
+    large = TopicPartition("t", 1)
     offsets = {T0: Committed(1), unknown: Committed(1), large: Committed(1, "x" * 4097)}
     assert list(served.commit("g", offsets, member_id, 1).values()) == [
         ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.OFFSET_METADATA_TOO_LARGE,

@@ -125,12 +125,12 @@ def test_two_members_join_and_sync(script: Script) -> None:
     assert script.beat("a-1") is ErrorCode.REBALANCE_IN_PROGRESS
     leader = script.join("a", "a-1")
     follower = script.last("b")
-    assert (leader.generation, leader.leader, [member.member_id for member in leader.members]) == (
-        2,
-        "a-1",
-        ["a-1", "b-2"],
-    )
-    assert (follower.generation, follower.leader, follower.members) == (2, "a-1", ())
+    assert leader.generation == 2
+    assert leader.leader == "a-1"
+    assert [member.member_id for member in leader.members] == ["a-1", "b-2"]
+    assert follower.generation == 2
+    assert follower.leader == "a-1"
+    assert follower.members == ()
     assert script.sync("b-2") is None, "the leader has not assigned yet"
     assert script.sync("a-1", {"a-1": b"0", "b-2": b"1"}).assignment == b"0"
     assert [answer.assignment for answer in script.answers.values() if isinstance(answer, SyncResult)] == [b"0", b"1"]
@@ -140,7 +140,8 @@ def test_two_members_join_and_sync(script: Script) -> None:
 
 def test_a_dynamic_member_joins_with_its_id_first(script: Script) -> None:
     asked = script.join("a", must_know_id=True)
-    assert (asked.code, asked.member_id) == (ErrorCode.MEMBER_ID_REQUIRED, "a-1")
+    assert asked.code == ErrorCode.MEMBER_ID_REQUIRED
+    assert asked.member_id == "a-1"
     assert script.group.state is ClassicGroupState.EMPTY
     assert script.join("a", "a-1", must_know_id=True).code is ErrorCode.NONE
     script.join("b", must_know_id=True)
@@ -256,7 +257,9 @@ def test_members_leave(script: Script) -> None:
     assert script.group.leader == b
     script.group.is_changed = False
     assert script.leave(LeavingMember(b)) == (ErrorCode.NONE,)
-    assert (script.group.state, script.group.generation, script.group.is_changed) == (ClassicGroupState.EMPTY, 3, True)
+    assert script.group.state == ClassicGroupState.EMPTY
+    assert script.group.generation == 3
+    assert script.group.is_changed is True
     assert script.join("c").generation == 4
 
 
@@ -278,7 +281,9 @@ def static(script: Script) -> tuple[str, str]:
 def test_a_static_member_comes_back_to_its_assignment(script: Script) -> None:
     _, b = static(script)
     back = script.join("b", instance_id="two")
-    assert (back.generation, back.skips_assignment, back.leader) == (2, False, "a-1")
+    assert back.generation == 2
+    assert back.skips_assignment is False
+    assert back.leader == "a-1"
     assert script.group.is_changed, "its new id is to be recorded"
     assert script.sync(back.member_id, instance_id="two").assignment == b"1"
     assert script.beat(b, instance_id="two") is ErrorCode.FENCED_INSTANCE_ID
@@ -303,9 +308,12 @@ def test_a_static_member_that_restarts_instead_of_revoking_causes_a_rebalance(
 def test_a_static_leader_comes_back_and_assigns_nothing(script: Script) -> None:
     a, _ = static(script)
     back = script.join("a", instance_id="one")
-    assert (back.leader, back.skips_assignment, len(back.members)) == (back.member_id, True, 2)
+    assert back.leader == back.member_id
+    assert back.skips_assignment is True
+    assert len(back.members) == 2
     old_client = script.join("a", instance_id="one", can_skip_assignment=False)
-    assert (old_client.leader, old_client.members) == (back.member_id, ()), "it takes itself for a follower"
+    assert old_client.leader == back.member_id, "it takes itself for a follower"
+    assert old_client.members == (), "it takes itself for a follower"
     assert a not in script.group.members
 
 

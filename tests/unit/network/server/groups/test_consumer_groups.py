@@ -99,7 +99,8 @@ def test_a_client_owns_a_partition_until_it_confirms_the_revocation(
     store: kafkalite.Store, groups: ConsumerGroups
 ) -> None:
     client = Client(groups)
-    assert (client.epoch, client.partitions) == (1, {0, 1})
+    assert client.epoch == 1
+    assert client.partitions == {0, 1}
     client.has(0, 1)
     with store.consumer_group("g", ["t"]) as group:
         assert group.assignment == []
@@ -127,7 +128,8 @@ def test_a_partition_never_sent_to_a_client_moves_with_its_next_heartbeat(
         (told,) = client.partitions
         client.has(told)
     with store.consumer_group("g", ["t"], **by_range) as second:  # the client got the other one in between, unnoticed
-        assert (second.assignment, client.beat().assignment) == ([], None)
+        assert second.assignment == []
+        assert client.beat().assignment is None
         assert {record.partition for record in second.poll(timeout=60)} == {1 - told}
 
 
@@ -182,8 +184,10 @@ def test_a_partition_gained_in_the_same_epoch_is_repeated_until_it_is_confirmed(
     two = Client(groups, "two")
     client.beat()
     client.has(*client.partitions)
-    epoch, lost = two.epoch, two.beat()
-    assert (lost.epoch, len(two.partitions)) == (epoch, 1)
+    epoch = two.epoch
+    lost = two.beat()
+    assert lost.epoch == epoch
+    assert len(two.partitions) == 1
     assert two.beat().assignment == lost.assignment
     assert two.has(*two.partitions).assignment is None
 
@@ -195,7 +199,9 @@ def test_a_client_that_misses_new_epochs_keeps_its_partitions(store: kafkalite.S
         store.topic(name)
         Client(groups, name, subscribed_topic_names=[name])
         client.beat(member_epoch=1)
-    assert (client.beat().epoch, owners(store)[0], client.partitions) == (3, "one", {0, 1})
+    assert client.beat().epoch == 3
+    assert owners(store)[0] == "one"
+    assert client.partitions == {0, 1}
     assert refused(lambda: client.beat(member_epoch=1)) == ErrorCode.FENCED_MEMBER_EPOCH
 
 
@@ -213,7 +219,8 @@ def test_a_partition_that_a_client_never_heard_of_is_offered_before_it_is_revoke
     first.has(0, 1)
     first.has(*first.partitions)
     second.beat()
-    assert (first.partitions, second.partitions) == ({0}, {1})
+    assert first.partitions == {0}
+    assert second.partitions == {1}
 
 
 def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store, groups: ConsumerGroups) -> None:
@@ -240,12 +247,14 @@ def test_the_longest_ids_fit_a_key(groups: ConsumerGroups) -> None:
 
 
 def test_a_client_that_joins_again_has_lost_its_partitions(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    client, other = Client(groups), Client(groups, "other")
+    client = Client(groups)
+    other = Client(groups, "other")
     client.beat()
     assert other.partitions == set()
     client.join()
     other.beat()
-    assert (len(client.partitions), client.partitions | other.partitions) == (1, {0, 1})
+    assert len(client.partitions) == 1
+    assert client.partitions | other.partitions == {0, 1}
 
 
 def test_a_silent_client_is_removed(store: kafkalite.Store) -> None:
@@ -264,7 +273,8 @@ def test_a_silent_client_is_removed(store: kafkalite.Store) -> None:
 
 
 def test_a_group_s_own_session_timeout_applies(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    client, engine = Client(groups), engine_of(store)
+    client = Client(groups)
+    engine = engine_of(store)
     engine.decide(lambda snapshot: group_config.alter(snapshot, "g", {"consumer_session_timeout_ms": 1}))
     client.beat()
 
@@ -276,7 +286,8 @@ def test_a_group_s_own_session_timeout_applies(store: kafkalite.Store, groups: C
 
 
 def test_a_static_client_finds_its_partitions_again(store: kafkalite.Store, groups: ConsumerGroups) -> None:
-    client, other = Client(groups, instance_id="desk-1"), Client(groups, "other", instance_id="desk-2")
+    client = Client(groups, instance_id="desk-1")
+    other = Client(groups, "other", instance_id="desk-2")
     client.beat()
     client.has(*client.partitions)
     other.beat()
@@ -312,7 +323,8 @@ def test_a_restarted_server_resumes_the_clients(store: kafkalite.Store, groups: 
     groups.close()
     client.groups = ConsumerGroups(engine_of(store), SESSION_MS)
     client.groups.resume()
-    assert (client.beat().epoch, client.partitions) == (1, {0, 1})
+    assert client.beat().epoch == 1
+    assert client.partitions == {0, 1}
     with store.consumer_group("g", ["t"]) as group:
         client.beat()
         client.has(*client.partitions)
@@ -342,7 +354,8 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
         client.has(kept)
         assert offsets(group.poll(timeout=60)) == [2]
         group.commit()
-        gone, missing = TopicPartition("t", 1 - kept), TopicPartition("t", 9)
+        gone = TopicPartition("t", 1 - kept)
+        missing = TopicPartition("t", 9)
         assert groups.commit("g", {gone: Committed(0)}, "one", client.epoch) == {gone: ErrorCode.STALE_MEMBER_EPOCH}
         assert groups.commit("g", {missing: Committed(0)}, "one", client.epoch) == {missing: 3}
     assert admin.read_offsets(engine_of(store), "g")[gone].offset == 3
@@ -351,7 +364,8 @@ def test_members_continue_at_each_others_offsets(store: kafkalite.Store, groups:
 def test_a_member_whose_new_subscription_is_refused_stays_and_can_leave(
     store: kafkalite.Store, groups: ConsumerGroups
 ) -> None:
-    first, second = Client(groups), Client(groups, "two")
+    first = Client(groups)
+    second = Client(groups, "two")
     first.beat()
     first.has(*first.partitions)
     second.beat()
@@ -469,7 +483,8 @@ class QuietReader(Reader):
 @pytest.mark.parametrize("kind", [Reader, QuietReader])
 @pytest.mark.parametrize("round_", range(5))
 def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round_: int, kind: type[Reader]) -> None:
-    chance, store = random.Random(f"{seed} {round_}"), open_store(":memory:")
+    chance = random.Random(f"{seed} {round_}")
+    store = open_store(":memory:")
     store.topic("t", partitions=7)
     groups = ConsumerGroups(engine_of(store), SESSION_MS)
     readers = [kind(groups, chance, name) for name in "abcd"]

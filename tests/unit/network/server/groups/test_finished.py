@@ -35,7 +35,9 @@ def test_a_classic_group_counts_from_its_assignment_and_not_beyond_the_end(open_
             assert store.compact().expired == 0
             consumer.commit(offsets=[confluent_kafka.TopicPartition("jobs", 0, 100)], asynchronous=False)
     store.admin.delete_group("g")
-    assert (store.compact().expired, jobs.beginning_offsets(), jobs.append(b"next").offset) == (3, {0: 3}, 3)
+    assert store.compact().expired == 3
+    assert jobs.beginning_offsets() == {0: 3}
+    assert jobs.append(b"next").offset == 3
 
 
 READ = Acl("User:ANONYMOUS", "READ", "TOPIC", "jobs")

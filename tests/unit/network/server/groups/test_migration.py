@@ -65,7 +65,8 @@ class Member:
     def __init__(self, server: Server, user_data: bytes = NULL) -> None:
         self._server = server
         self._user_data = user_data
-        self.member_id, self.generation = "", -1
+        self.member_id = ""
+        self.generation = -1
         self.partitions: set[int] = set()
         self.leads_with = {0, 1}
         self.rejoin()
@@ -76,7 +77,8 @@ class Member:
             next(numbers), self.member_id, new_member_id("c"), "consumer", protocols, SESSION_MS, must_know_id=False
         )
         joined = self._server.ask(event)
-        self.member_id, self.generation = joined.member_id, joined.generation
+        self.member_id = joined.member_id
+        self.generation = joined.generation
         assignments = {self.member_id: b"\0\1" + listed(self.leads_with) + self._user_data} if joined.members else {}
         synced = self._server.ask(ClassicSync(next(numbers), self.member_id, self.generation, assignments))
         self.partitions = {*ConsumerProtocolAssignment.read(synced.assignment).partitions.get("t", ())}
@@ -88,7 +90,8 @@ class Member:
             return error.kafka_code
 
     def commit(self, partition: int, offset: int) -> ErrorCode:
-        groups, sender = self._server.groups, (self.member_id, self.generation)
+        groups = self._server.groups
+        sender = (self.member_id, self.generation)
         groups.check_commit("g", *sender, is_old=True)
         offsets = {TopicPartition("t", partition): Committed(offset)}
         (code,) = groups.of("g", self.member_id).commit("g", offsets, *sender).values()
@@ -126,20 +129,25 @@ def test_an_embedded_member_gets_only_what_a_classic_member_has_released(
 ) -> None:
     classic = Member(server)
     with store.consumer_group("g", ["t"]) as group:
-        assert (group.poll(timeout=2), group.assignment) == ([], [])
+        assert group.poll(timeout=2) == []
+        assert group.assignment == []
         assert classic.commit(1, 1) is ErrorCode.NONE, "the server has not noticed the new member"
         assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
         classic.rejoin()
-        assert (classic.partitions, group.poll(timeout=0)) == ({0}, [])
+        assert classic.partitions == {0}
+        assert group.poll(timeout=0) == []
         assert classic.commit(1, 2) is ErrorCode.NONE
         classic.rejoin()
-        assert (classic.beat(), read(group)) == (ErrorCode.NONE, [(1, 2)])
+        assert classic.beat() == ErrorCode.NONE
+        assert read(group) == [(1, 2)]
         assert classic.commit(1, 0) is ErrorCode.ILLEGAL_GENERATION
-    assert (classic.beat(), store.admin.groups()[0].type) == (ErrorCode.REBALANCE_IN_PROGRESS, "Classic")
+    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
+    assert store.admin.groups()[0].type == "Classic"
     server.restart()
     assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
     classic.rejoin()
-    assert (classic.beat(), classic.partitions) == (ErrorCode.NONE, {0, 1})
+    assert classic.beat() == ErrorCode.NONE
+    assert classic.partitions == {0, 1}
 
 
 def test_a_partition_that_is_being_revoked_keeps_its_owner_in_an_upgrade(
@@ -165,7 +173,8 @@ def test_a_classic_member_that_has_died_does_not_block_an_embedded_one(
         server.migration.tick()
         server.groups.consumer.tick(may_be_late=False)
         assert len(read(group)) == 6
-        assert (classic.beat(), classic.commit(0, 0)) == (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID)
+        assert classic.beat() == ErrorCode.UNKNOWN_MEMBER_ID
+        assert classic.commit(0, 0) == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_an_embedded_member_that_leaves_unnoticed_changes_nothing(store: kafkalite.Store, server: Server) -> None:
@@ -177,7 +186,8 @@ def test_an_embedded_member_that_leaves_unnoticed_changes_nothing(store: kafkali
         store.admin.delete_group("g")
     assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
     classic.rejoin()
-    assert (classic.partitions, store.admin.groups()[0].type) == ({0, 1}, "Classic")
+    assert classic.partitions == {0, 1}
+    assert store.admin.groups()[0].type == "Classic"
 
 
 def test_a_classic_member_of_a_consumer_group_outlasts_the_server(store: kafkalite.Store, server: Server) -> None:
@@ -187,9 +197,11 @@ def test_a_classic_member_of_a_consumer_group_outlasts_the_server(store: kafkali
         classic.rejoin()
         (partition,) = classic.partitions
         server.restart()
-        assert (classic.commit(partition, 1), classic.beat()) == (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS)
+        assert classic.commit(partition, 1) == ErrorCode.NONE
+        assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
         classic.rejoin()
-        assert (classic.partitions, classic.beat()) == ({partition}, ErrorCode.NONE)
+        assert classic.partitions == {partition}
+        assert classic.beat() == ErrorCode.NONE
 
 
 def test_classic_members_that_were_replaced_without_a_server_block_no_member(store: kafkalite.Store) -> None:
@@ -202,7 +214,8 @@ def test_classic_members_that_were_replaced_without_a_server_block_no_member(sto
         server.restart()
         server.migration.tick()
         with store.consumer_group("g", ["t"]) as group:
-            assert (len(group.assignment), classic.beat()) == (2, ErrorCode.UNKNOWN_MEMBER_ID)
+            assert len(group.assignment) == 2
+            assert classic.beat() == ErrorCode.UNKNOWN_MEMBER_ID
 
 
 def test_an_assignor_with_data_of_its_own_keeps_its_group(store: kafkalite.Store, server: Server) -> None:

@@ -26,7 +26,8 @@ def test_metrics_need_a_login_and_describe_on_the_cluster(store: kafkalite.Store
     with contextlib.closing(serve_metrics(store, registry, ("127.0.0.1", 0))) as server:
         assert scrape() == (200, True)
         store.admin.add_user("alice", "secret")
-        assert (scrape(), scrape(b"alice:secret")) == ((401, False), (200, True))
+        assert scrape() == (401, False)
+        assert scrape(b"alice:secret") == (200, True)
         store.admin.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
         assert scrape(b"alice:secret") == (403, False)
         store.admin.add_acls(kafkalite.Acl("User:alice", "DESCRIBE", "CLUSTER", "kafka-cluster"))

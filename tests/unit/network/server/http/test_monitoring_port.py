@@ -69,7 +69,8 @@ def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, probe: Prob
     with monitored(probe.state, "0.0.0.0") as exposed:
         assert get(exposed, "/readyz") == OK
         status, text = get(exposed, "/metrics", "alice:secret")
-        assert (status, "no TLS" in text) == (403, True)
+        assert status == 403
+        assert "no TLS" in text
 
 
 def test_a_stopped_server_is_live_and_not_ready_and_reveals_no_more(
@@ -77,7 +78,8 @@ def test_a_stopped_server_is_live_and_not_ready_and_reveals_no_more(
 ) -> None:
     store.admin.add_user("alice", "secret")
     served.close()
-    assert (get(port, "/healthz"), get(port, "/readyz")) == (OK, (503, "the server is stopping"))
+    assert get(port, "/healthz") == OK
+    assert get(port, "/readyz") == (503, "the server is stopping")
     leads = "kafka_controller_kafkacontroller_activecontrollercount"
     assert scrape(port) == {"kafkalite_live": 1, "kafkalite_ready": 0, leads: 0}
 
@@ -103,7 +105,8 @@ def test_a_failed_flush_fails_liveness_until_one_succeeds(
     open_store: Callable[..., kafkalite.Store], path: object, probe: Probe, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path)
-    topic, disk = store.topic("t"), BadDisk(monkeypatch)
+    topic = store.topic("t")
+    disk = BadDisk(monkeypatch)
     with serve(store, probe), monitored(probe.state) as port:
         disk.broken = True
         with pytest.raises(StoreFailedError):
@@ -139,7 +142,9 @@ def test_quantiles_are_those_of_the_recent_requests(
             samples = [sample for family in metrics.collect(state, {}) for sample in family.samples]
         return {float(sample.labels["quantile"]): sample.value for sample in samples if "quantile" in sample.labels}
 
-    rng, metrics, state = random.Random(seed), broker_metrics.BrokerMetrics(), BrokerState(Counters(), store)
+    rng = random.Random(seed)
+    metrics = broker_metrics.BrokerMetrics()
+    state = BrokerState(Counters(), store)
     for now, scale in ((0, 1.0), (60, 0.001)):
         durations = sorted(scale * rng.lognormvariate(0, 1) for _ in range(2000))
         for seconds in durations:
@@ -161,5 +166,6 @@ def test_a_service_that_has_died_fails_both_probes(port: int, caplog: pytest.Log
             thread.join()
             status, reason = get(port, "/healthz")
             assert (status, reason) == get(port, "/readyz")
-            assert (status, f"has died ({name.removesuffix('-payroll')})" in reason) == (503, True)
+            assert status == 503
+            assert f"has died ({name.removesuffix('-payroll')})" in reason
     assert "ZeroDivisionError" in caplog.text

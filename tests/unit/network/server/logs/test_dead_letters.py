@@ -14,7 +14,8 @@ pytestmark = pytest.mark.slow
 
 
 def test_a_forged_letter_is_refused(open_store: OpenStore) -> None:
-    served, value = open_store(":memory:"), bytes(100)
+    served = open_store(":memory:")
+    value = bytes(100)
     for name in ("jobs", "other"):
         served.topic(name).append(value)
     dead = served.topic("dead", max_message_bytes=10)
@@ -64,7 +65,8 @@ def test_a_worker_with_minimal_permissions_knows_the_current_retention(
 ) -> None:
     monkeypatch.setattr("kafkalite.network.client.native.server.METADATA_SECONDS", -1)
     served = open_store(":memory:")
-    jobs, dead = served.topic("jobs"), served.topic("dead", cleanup_policy="compact")
+    jobs = served.topic("jobs")
+    dead = served.topic("dead", cleanup_policy="compact")
     rights: list[Any] = [("READ", "TOPIC", "jobs"), ("READ", "GROUP", "g"), ("WRITE", "TOPIC", "dead")]
     served.admin.add_acls(*(kafkalite.Acl("User:ANONYMOUS", *right) for right in rights))
     with kafkalite.serve(served, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as store:

@@ -15,7 +15,8 @@ from tests.unit.storage.kit import held_by_thread
 @pytest.mark.parametrize("obstacle", ["the write lock", "a change of durability"])
 def test_an_append_that_would_wait_continues_in_the_thread(open_store: OpenStore, obstacle: str) -> None:
     store = open_store(":memory:", durability="interval")
-    topic, locks = store.topic("t"), engine_of(store).locks
+    topic = store.topic("t")
+    locks = engine_of(store).locks
     with (
         kafkalite.serve(store, port=0) as server,
         WireClient(server.host, server.port) as client,

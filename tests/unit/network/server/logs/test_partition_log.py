@@ -101,7 +101,8 @@ def test_a_batch_is_stored_and_fetched_unchanged(store: kafkalite.Store, logs: P
     wire_batch = sent(b"a", None, codec=compression.ZSTD, headers=[(("h", b"1"),), None])
     assert append(logs, store, wire_batch, wire_batch) == [Appended(0), Appended(2)]
     partition_data = fetch(logs, store, 0)
-    assert (partition_data.log_start_offset, partition_data.high_watermark) == (0, 4)
+    assert partition_data.log_start_offset == 0
+    assert partition_data.high_watermark == 4
     assert offsets(partition_data) == [(0, 1), (2, 3)]
     for fetched in partition_data.batches:
         assert fetched[17:] == wire_batch[17:]  # all but the offset, the length, the leader epoch and the magic
@@ -118,7 +119,9 @@ def test_embedded_and_served_records_are_one_log(store: kafkalite.Store, logs: P
     fetched = fetch(logs, store, 0)
     assert offsets(fetched) == [(0, 0), (1, 1), (2, 2)]
     columns = batch.decode(fetched.batches[0])[1]
-    assert (columns.keys, columns.values, list(columns.timestamps_ms)) == ([b"k"], [b"embedded"], [5])
+    assert columns.keys == [b"k"]
+    assert columns.values == [b"embedded"]
+    assert list(columns.timestamps_ms) == [5]
     assert fetch(logs, store, 0).batches[0] is fetched.batches[0], "it was converted once more"
 
 
@@ -240,7 +243,8 @@ def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Stor
         assert logs.append([ProducedBatch(state(store, topic.name), 0, raw)]) == [Appended(0)]
         (fetched,) = logs.fetch([FetchRange(state(store, topic.name), 0, 0, MOST)], MOST)
         assert isinstance(fetched, FetchedPartition)
-        assert (verify(fetched.batches[0]).max_timestamp, verify(fetched.batches[0]).attributes) == (now, codec)
+        assert verify(fetched.batches[0]).max_timestamp == now
+        assert verify(fetched.batches[0]).attributes == codec
         assert logs.list_offset(state(store, topic.name), 0, now) == ListedOffset(1, now)
         store.compact()
         assert [record.key for record in topic.read()] == [b"a", b"b", b"c"]
@@ -252,7 +256,8 @@ def test_the_header_of_a_batch_is_derived_from_its_records(store: kafkalite.Stor
 def test_records_without_a_timestamp_are_retained_from_their_append(
     store: kafkalite.Store, logs: PartitionLogs
 ) -> None:
-    topic, manual_clock = store.topic("untimed", retention_ms=10_000), ManualClock()
+    topic = store.topic("untimed", retention_ms=10_000)
+    manual_clock = ManualClock()
     with manual_clock.installed():
         logs.append([ProducedBatch(state(store, "untimed"), 0, sent(b"a", base_timestamp=-1))])
         manual_clock.jump(9)
@@ -312,7 +317,8 @@ def test_compressed_batches_count_with_the_bytes_that_a_client_gets(
     (first, second) = logs.fetch([fetch_range._replace(max_bytes=5_000) for fetch_range in ranges], MOST)
     assert isinstance(first, FetchedPartition)
     assert isinstance(second, FetchedPartition)
-    assert (offsets(first), offsets(second)) == ([(0, 0)], [])
+    assert offsets(first) == [(0, 0)]
+    assert offsets(second) == []
 
 
 def test_offsets_outside_of_a_partition_are_refused(store: kafkalite.Store, logs: PartitionLogs) -> None:
@@ -335,13 +341,15 @@ def test_what_is_not_published_is_not_fetched(store: kafkalite.Store, logs: Part
     later = Append(topic.log_id(0), from_client(sent(b"b")), topic)
     engine_of(store).commit(Operation([later]), waits=False)
     fetched = fetch(logs, store, 0)
-    assert (offsets(fetched), fetched.high_watermark) == ([(0, 0)], 1)
+    assert offsets(fetched) == [(0, 0)]
+    assert fetched.high_watermark == 1
     store.flush()
     assert fetch(logs, store, 0).high_watermark == 2
 
 
 def test_a_committed_fetch_ends_before_an_open_transaction(store: kafkalite.Store, logs: PartitionLogs) -> None:
-    engine, topic = engine_of(store), state(store)
+    engine = engine_of(store)
+    topic = state(store)
     first, second = (Wire(engine, v2_batches.encode, producer) for producer in (7, 8))
 
     def fetched(offset: int = 0) -> tuple[list[tuple[int, int]], int, list[tuple[int, int]]]:
@@ -371,7 +379,8 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     """The marker of the producer's next transaction would hide committed records."""
     store = open_store(tmp_path / "s.klite")
     topic = store.topic("t", cleanup_policy="compact")
-    logs, client = PartitionLogs(engine_of(store)), Wire(engine_of(store), v2_batches.encode, 7)
+    logs = PartitionLogs(engine_of(store))
+    client = Wire(engine_of(store), v2_batches.encode, 7)
     ranges = [FetchRange(state(store), 0, 0, MOST)]
     topic.append(b"plain", key=b"a")
     client.send(b"committed")
@@ -389,10 +398,12 @@ def test_a_committed_fetch_ends_where_compaction_has_just_removed_a_marker(
     monkeypatch.setattr(log_reader.LogReader, "is_committed", meanwhile)
     (fetched,) = logs.fetch(ranges, MOST, reads_committed=True)
     assert isinstance(fetched, FetchedPartition)
-    assert (offsets(fetched), fetched.aborted) == ([(0, 0)], [])
+    assert offsets(fetched) == [(0, 0)]
+    assert fetched.aborted == []
     (fetched,) = logs.fetch(ranges, MOST, reads_committed=True)
     assert isinstance(fetched, FetchedPartition)
-    assert (offsets(fetched), fetched.aborted) == ([(0, 0), (1, 1), (2, 3), (4, 4), (5, 5)], [(7, 4)])
+    assert offsets(fetched) == [(0, 0), (1, 1), (2, 3), (4, 4), (5, 5)]
+    assert fetched.aborted == [(7, 4)]
 
 
 def test_damage_ends_a_fetch_and_is_an_error_at_its_place(tmp_path: Path) -> None:

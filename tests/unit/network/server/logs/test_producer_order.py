@@ -101,12 +101,14 @@ def test_no_batch_overtakes_an_invalid_one(store: kafkalite.Store) -> None:
         kind, is_one_commit = row
         name = f"{kind}{is_one_commit}"
         store.topic(name, cleanup_policy="compact", max_message_bytes=4 << 20)
-        first, second = numbered(0, keys=[b"a"]), numbered(1, keys=[b"b"])
+        first = numbered(0, keys=[b"a"])
+        second = numbered(1, keys=[b"b"])
         if is_one_commit:
             error_codes = codes(store, logs, refused[kind], second, name=name)
         else:
             error_codes = codes(store, logs, refused[kind], name=name) + codes(store, logs, second, name=name)
-        assert (bool(error_codes[0]), error_codes[1]) == (True, OUT_OF_ORDER)
+        assert bool(error_codes[0]) is True
+        assert error_codes[1] == OUT_OF_ORDER
         assert codes(store, logs, first, second, name=name) == [0, 0]
         assert stored(store, name) == [0, 1]
 

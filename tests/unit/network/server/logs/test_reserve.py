@@ -20,7 +20,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 @pytest.fixture(params=["local", "served"])
 def store(request: pytest.FixtureRequest, open_store: OpenStore) -> Iterator[kafkalite.Store]:
     full = open_store(":memory:", max_store_bytes=BOUND)
-    jobs, _ = full.topic("jobs"), full.topic("dead")
+    jobs = full.topic("jobs")
+    _ = full.topic("dead")
     fill(lambda _: jobs.append(VALUE))
     if request.param == "local":
         yield full
@@ -88,7 +89,8 @@ def test_a_dead_letter_needs_the_offset_of_its_own_partition(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     full = open_store(":memory:", max_store_bytes=BOUND)
-    jobs, dead = full.topic("jobs", partitions=2), full.topic("dead")
+    jobs = full.topic("jobs", partitions=2)
+    dead = full.topic("dead")
     fill(lambda number: jobs.append(VALUE, partition=number % 2))
     monkeypatch.setattr(commit, "CommitData", lambda **all_: CommitData(**all_ | {"is_dead_letter": True}))
     with (

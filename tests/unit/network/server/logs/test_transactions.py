@@ -82,13 +82,16 @@ def test_readers_see_a_transaction_when_it_commits(client: WireClient, topic: An
     topic.append(b"plain")
     assert embedded(topic) == []
     fetched = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
-    assert (list(fetched.records or ()), fetched.last_stable_offset, fetched.high_watermark) == ([b""], 0, 3)
+    assert list(fetched.records or ()) == [b""]
+    assert fetched.last_stable_offset == 0
+    assert fetched.high_watermark == 3
     assert any(fetch(client, "out", 0).records or ()), "uncommitted records are read as they come"
     assert committed_end(client) == 0
     assert producer.end(commit=True) == 0
     assert embedded(topic) == [b"a", b"b", b"plain"]
     fetched = fetch(client, "out", 0, isolation_level=READ_COMMITTED)
-    assert (fetched.last_stable_offset, fetched.aborted_transactions) == (4, ())
+    assert fetched.last_stable_offset == 4
+    assert fetched.aborted_transactions == ()
     assert committed_end(client) == 4
 
 
@@ -149,7 +152,8 @@ def test_offsets_are_not_committed_for_a_partition_that_an_embedded_member_has_t
     member = {"member_id": joined.member_id, "generation_id": joined.member_epoch}
     producer = Producer(client, version)
     assert producer.commit_offset(1, **member | {"generation_id": 9}) == 22
-    assert (producer.commit_offset(1, **member), producer.end(commit=True)) == (0, 0)
+    assert producer.commit_offset(1, **member) == 0
+    assert producer.end(commit=True) == 0
     assert committed_offset(client) == (1, 0)
     assert producer.commit_offset(2, **member) == 0
     beat(client, joined.member_id, -1)
@@ -165,7 +169,8 @@ def test_a_claim_fences_the_producer_before_and_aborts_its_transaction(
     old = Producer(client, version)
     assert old.send(b"a") == 0
     new = Producer(client, version)
-    assert (new.id, new.epoch) == (old.id, old.epoch + 2)
+    assert new.id == old.id
+    assert new.epoch == old.epoch + 2
     assert old.send(b"b") in FENCED
     assert old.commit_offset(1) in FENCED
     assert old.end(commit=True) in FENCED
@@ -284,7 +289,8 @@ def test_no_pattern_of_ids_stops_the_server(client: WireClient) -> None:
     for pattern in exponential + refused:
         response = client.call(LIST_TRANSACTIONS, ListTransactionsRequest(transactional_id_pattern=pattern))
         code = INVALID_REGULAR_EXPRESSION if pattern in refused else 0
-        assert (response.error_code, response.transaction_states) == (code, ()), pattern
+        assert response.error_code == code, pattern
+        assert response.transaction_states == (), pattern
 
 
 def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
@@ -304,11 +310,14 @@ def test_tools_see_open_transactions(client: WireClient, topic: Any) -> None:
     described, missing = client.call(
         DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest(transactional_ids=["t", "missing"])
     ).transaction_states
-    assert (described.transaction_state, described.producer_id, missing.error_code) == ("Ongoing", producer.id, 105)
+    assert described.transaction_state == "Ongoing"
+    assert described.producer_id == producer.id
+    assert missing.error_code == 105
     assert [(entry.topic, entry.partitions) for entry in described.topics] == [("out", (0,))]
     request = DescribeProducersRequest(topics=[TopicRequest(name="out", partition_indexes=[0])])
     (active,) = client.call(DESCRIBE_PRODUCERS, request).topics[0].partitions[0].active_producers
-    assert (active.producer_id, active.current_txn_start_offset) == (producer.id, 1)
+    assert active.producer_id == producer.id
+    assert active.current_txn_start_offset == 1
 
 
 @pytest.mark.parametrize("is_cleaned", [False, True])
@@ -322,13 +331,15 @@ def test_a_rebuilt_index_has_the_producers_state_from_its_markers(path: Path, ve
         with serve(store, port=0) as server, WireClient(server.host, server.port) as client:
             ended, fenced, ongoing = (Producer(client, version, name) for name in "abc")
             assert [producer.send(b"x") for producer in (ended, fenced, ongoing)] == [0, 0, 0]
-            assert (ended.end(commit=True), fenced.claim()) == (0, 0)
+            assert ended.end(commit=True) == 0
+            assert fenced.claim() == 0
         if is_cleaned:
             for _ in range(15):
                 store.topic("gone").append(bytes(100_000))
             store.delete_topic("gone")
             store.compact()
-        before, index_path = producers(store), engine_of(store).place.index
+        before = producers(store)
+        index_path = engine_of(store).place.index
     states = [before[producer.id] for producer in (ended, fenced, ongoing)]
     assert [(state.epoch, state.is_in_transaction) for state in states] == [(version - 1, False), (1, False), (0, True)]
     index_path.unlink()
@@ -340,17 +351,20 @@ def test_an_embedded_reader_waits_from_the_first_record_of_a_transaction(client:
     producer = Producer(client, 1)
     assert producer.add() == 0
     topic.append(b"before")
-    assert (embedded(topic), topic.end_offsets(isolation_level="read_committed")) == ([b"before"], {0: 1})
+    assert embedded(topic) == [b"before"]
+    assert topic.end_offsets(isolation_level="read_committed") == {0: 1}
     assert producer.send(b"inside") == 0
     topic.append(b"after")
-    assert (embedded(topic), topic.end_offsets(isolation_level="read_committed")) == ([b"before"], {0: 1})
+    assert embedded(topic) == [b"before"]
+    assert topic.end_offsets(isolation_level="read_committed") == {0: 1}
 
 
 def test_the_last_stable_offset_is_not_before_the_log_start(client: WireClient, topic: Any) -> None:
     assert Producer(client, 1).send(b"a", b"b", b"c") == 0
     topic.delete_records({0: 2})
     fetched = fetch(client, "out", 2, isolation_level=READ_COMMITTED)
-    assert (fetched.last_stable_offset, committed_end(client)) == (2, 2)
+    assert fetched.last_stable_offset == 2
+    assert committed_end(client) == 2
 
 
 def test_a_transaction_that_begins_after_unpublished_records_does_not_show_them(
@@ -368,7 +382,8 @@ def test_an_id_is_forgotten_after_a_week_unless_its_transaction_is_open(
 ) -> None:
     now = [clock.now_ms()]
     monkeypatch.setattr(clock, "now_ms", lambda: now[0])
-    idle, busy = Producer(client, version, "idle"), Producer(client, version, "busy", timeout_ms=900_000)
+    idle = Producer(client, version, "idle")
+    busy = Producer(client, version, "busy", timeout_ms=900_000)
     now[0] += 8 * 86_400_000
     assert busy.send(b"0") == 0
     store.compact()
@@ -376,5 +391,6 @@ def test_an_id_is_forgotten_after_a_week_unless_its_transaction_is_open(
     assert idle.send(b"1") == UNKNOWN_ID
     assert idle.claim() == 0
     assert idle.send(b"2") == 0
-    assert (idle.end(commit=True), busy.end(commit=True)) == (0, 0)
+    assert idle.end(commit=True) == 0
+    assert busy.end(commit=True) == 0
     assert embedded(topic) == [b"0", b"2"]

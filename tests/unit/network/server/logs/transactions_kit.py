@@ -29,7 +29,9 @@ class Producer:
     """A transactional producer: `version` 1 adds partitions and groups first, `version` 2 does not (KIP-890)."""
 
     def __init__(self, client: WireClient, version: int, name: str = "t", timeout_ms: int = TIMEOUT_MS) -> None:
-        self._client, self._is_new, self.name = client, version == 2, name
+        self._client = client
+        self._is_new = version == 2
+        self.name = name
         self._sequences: dict[str, int] = {}
         self.claim(timeout_ms=timeout_ms)
 
@@ -43,7 +45,8 @@ class Producer:
     def claim(self, timeout_ms: int = TIMEOUT_MS, **claimed: int) -> int:
         request = InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=timeout_ms, **claimed)
         response = self._client.call(INIT_PRODUCER_ID, request)
-        self.id, self.epoch = response.producer_id, response.producer_epoch
+        self.id = response.producer_id
+        self.epoch = response.producer_epoch
         return int(response.error_code)
 
     def add(self, topic: str = "out") -> int:
@@ -80,6 +83,7 @@ class Producer:
     def end(self, *, commit: bool) -> int:
         response = self._call(END_TXN, EndTxnRequest(committed=commit, **self._ids), 4)
         if self._is_new and not response.error_code:
-            self.id, self.epoch = response.producer_id, response.producer_epoch
+            self.id = response.producer_id
+            self.epoch = response.producer_epoch
             self._sequences.clear()
         return int(response.error_code)

@@ -95,14 +95,16 @@ def test_only_api_versions_is_allowed_before_authentication(client: WireClient) 
     asked = ApiVersionsRequest(client_software_name="test", client_software_version="1")
     assert client.call(API_VERSIONS, asked).error_code == 0
     response = client.call(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="GSSAPI"))
-    assert (response.error_code, response.mechanisms) == (33, ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"))
+    assert response.error_code == 33
+    assert response.mechanisms == ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
     client.send(METADATA, MetadataRequest(topics=None))
     assert is_closed(client)
 
 
 def test_a_connection_has_one_attempt(client: WireClient) -> None:
     """Also when the next one has come with it."""
-    connected, sent = client.socket, bytearray()
+    connected = client.socket
+    sent = bytearray()
     client.socket = SimpleNamespace(sendall=sent.extend)
     for password in (WRONG, PASSWORD):
         client.send(SASL_HANDSHAKE, SaslHandshakeRequest(mechanism="PLAIN"))
@@ -262,7 +264,8 @@ def test_a_login_does_not_reveal_whether_a_user_exists(guarded: kafkalite.Server
             answer = authenticate(client, f"n,,n={name},r=nonce".encode())
             return answer.auth_bytes.decode().split(",")[1:]
 
-    alice, bob = first_answer("alice"), first_answer("bob")
+    alice = first_answer("alice")
+    bob = first_answer("bob")
     assert [len(part) for part in alice] == [len(part) for part in bob]
     assert alice[1] == bob[1]
     assert alice == first_answer("alice")

@@ -73,7 +73,8 @@ def test_names_patterns_principals_and_hosts(name: str, fields: dict[str, Any], 
 
 
 def test_deny_takes_precedence_in_any_order() -> None:
-    ban, permission = acl(name="ord", pattern_type="PREFIXED", permission="DENY"), acl(name="*")
+    ban = acl(name="ord", pattern_type="PREFIXED", permission="DENY")
+    permission = acl(name="*")
     assert allows([permission, ban], name="users")
     for acls in ([permission, ban], [ban, permission]):
         assert not allows(acls)

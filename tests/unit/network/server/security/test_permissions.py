@@ -67,7 +67,8 @@ def granted(operation: Any, kind: ResourceType) -> Acl:
 def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
     store: kafkalite.Store, client: WireClient, key: int
 ) -> None:
-    api, refusals = APIS[key], set(AUTHORIZATION_ERRORS.values())
+    api = APIS[key]
+    refusals = set(AUTHORIZATION_ERRORS.values())
     version = api.last
     request = request_of(api.request, version, engine_of(store).topic("t").topic_id)
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
@@ -84,7 +85,8 @@ def test_a_request_is_refused_exactly_when_it_lacks_its_permissions(
 
 def test_every_advertised_version_is_served(store: kafkalite.Store) -> None:
     """No version is refused as such. The differential suite compares their responses with Kafka's."""
-    topic_id, refusals = store.topic("t")._state.topic_id, {*AUTHORIZATION_ERRORS.values(), *UNSUPPORTED}
+    topic_id = store.topic("t")._state.topic_id
+    refusals = {*AUTHORIZATION_ERRORS.values(), *UNSUPPORTED}
     refused = []
     with kafkalite.serve(store, port=0) as server, WireClient(server.host, server.port) as first:
         for row in first.call(API_VERSIONS, ApiVersionsRequest(), 0).api_keys:
@@ -171,5 +173,6 @@ def test_a_refusal_does_not_reveal_the_name_of_a_topic(store: kafkalite.Store, c
     store.admin.add_acls(Acl("User:alice", "ALL", "TOPIC", "*"))
     request = DeleteTopicsRequest(topics=[DeleteTopicState(name=None, topic_id=topic_id)], timeout_ms=1000)
     (outcome,) = client.call(DELETE_TOPICS, request).responses
-    assert (outcome.error_code, outcome.name) == (AUTHORIZATION_ERRORS["TOPIC"], None)
+    assert outcome.error_code == AUTHORIZATION_ERRORS["TOPIC"]
+    assert outcome.name is None
     assert "secret" not in outcome.error_message

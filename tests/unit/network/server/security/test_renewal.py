@@ -99,7 +99,8 @@ def warnings_in(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 @pytest.mark.parametrize("kind", ["kafka", "registry", "metrics", "monitoring"])
 def test_every_listener_serves_a_renewed_certificate(tmp_path: Path, kind: str) -> None:
-    old, new = issue(), issue()
+    old = issue()
+    new = issue()
     overwrite(tmp_path, old)
     with listening(kind, tmp_path / "cert.pem", tmp_path / "key.pem") as port:
         assert served(port) == old.der
@@ -129,7 +130,8 @@ def test_invalid_files_are_logged_once_and_not_used(
     tmp_path: Path, defect: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "RETRY_SECONDS", 0)
-    old, new = issue(), issue()
+    old = issue()
+    new = issue()
     invalid = {
         "missing": new,
         "empty": Pair(b"", b""),
@@ -184,7 +186,8 @@ def exchange(secret: Secret) -> list[bytes]:
 
 
 def test_both_sides_of_replication_use_a_renewed_secret(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    old, new = issue(), issue()
+    old = issue()
+    new = issue()
     path = tmp_path / "cluster.pem"
     path.write_bytes(old.key + old.certificate + CA.cert_pem.bytes())
     secret = Secret(path)

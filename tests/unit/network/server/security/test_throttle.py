@@ -177,7 +177,8 @@ def test_quotas_are_set_found_and_removed(store: kafkalite.Store, client: WireCl
         entries = client.call(DESCRIBE_CLIENT_QUOTAS, request).entries
         return [{part.entity_type: part.entity_name for part in entry.entity} for entry in entries]
 
-    both, everybody = {CLIENT: "app", USER: "bob"}, {USER: None}
+    both = {CLIENT: "app", USER: "bob"}
+    everybody = {USER: None}
     assert sorted(found(), key=len) == [everybody, both]
     assert found((USER, 0, "bob")) == [both]
     assert found((USER, 0, "bob"), strict=True) == []

@@ -40,7 +40,8 @@ def test_a_certificate_that_clients_refuse_is_refused(
 
 
 def test_files_that_do_not_fit_are_named(issue: Callable[..., Path], tmp_path: Path) -> None:
-    mine, other = issue("mine.pem"), issue("other.pem")
+    mine = issue("mine.pem")
+    other = issue("other.pem")
     with pytest.raises(ConfigError, match=r"other\.pem' does not belong to the certificate in .*mine\.pem"):
         server_context(mine, other)
     (tmp_path / "text.pem").write_text("no certificate")
