@@ -36,6 +36,16 @@ _CONNECTION: Final = f"{__name__}.connection"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
+class NonEmptyPath(click.Path):
+    """The path of a certificate or a secret. An empty one, as from an unset shell variable, is a usage error."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the path as click does, unless it is empty."""
+        if value == "":
+            self.fail("the path is empty: pass the name of a file, or omit the option", param, ctx)
+        return super().convert(value, param, ctx)
+
+
 def store_argument(command: F, *, allows_url: bool = False, allows_memory: bool = False) -> F:
     """Add `store: str`, from the first argument, `--store` or the environment; see `kafkalite.cli.command`.
 

@@ -13,7 +13,14 @@ from kafkalite.cli import output
 from kafkalite.cli.app import LazyGroup, examples, fail
 from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
 from kafkalite.cli.commands.serve import SecurityOptions, start_registry
-from kafkalite.cli.options import command_config_option, connection_config, json_option, settings_option, store_argument
+from kafkalite.cli.options import (
+    NonEmptyPath,
+    command_config_option,
+    connection_config,
+    json_option,
+    settings_option,
+    store_argument,
+)
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
 from kafkalite.log import Outage
 from kafkalite.network.replication.etcd import existing_etcd
@@ -30,9 +37,9 @@ RETRY_SECONDS = 0.5
 PEERS = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
 
 
-def _read_secret(_context: click.Context, _option: click.Parameter, path: str | None) -> Secret | str | None:
-    if not path:
-        return path
+def _read_secret(_context: click.Context, _option: click.Parameter, path: str | None) -> Secret | None:
+    if path is None:
+        return None
     return Secret(path)
 
 
@@ -50,7 +57,7 @@ etcd_option = click.option(
 )
 secret_option = click.option(
     "--secret",
-    type=click.Path(),
+    type=NonEmptyPath(),
     metavar="FILE",
     callback=_read_secret,
     help="The shared secret, the same file on each host; see `kafkalite cluster secret`.",
@@ -193,7 +200,7 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
 @click.option(
     "--from",
     "source",
-    type=click.Path(),
+    type=NonEmptyPath(),
     metavar="FILE",
     help="An existing secret to extend to these addresses. Hosts and clients that have it accept the new one.",
 )

@@ -8,7 +8,7 @@ import rich_click as click
 
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
-from kafkalite.cli.options import open_store, store_or_url_argument
+from kafkalite.cli.options import NonEmptyPath, open_store, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand
 from kafkalite.extras import Extra
 
@@ -23,8 +23,10 @@ SLEEP_SECONDS: Final = 86400
 @store_or_url_argument
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
 @click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free port.")
-@click.option("--tls-cert", type=click.Path(), metavar="FILE", help="Enable TLS with the certificate in this PEM file.")
-@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The private key, if it is in a separate file.")
+@click.option(
+    "--tls-cert", type=NonEmptyPath(), metavar="FILE", help="Enable TLS with the certificate in this PEM file."
+)
+@click.option("--tls-key", type=NonEmptyPath(), metavar="FILE", help="The private key, if it is in a separate file.")
 def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: str | None) -> None:
     """Serve the metrics of a store to Prometheus, until Ctrl-C.
 

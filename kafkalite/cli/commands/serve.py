@@ -15,7 +15,15 @@ from kafkalite.api.connect import MEMORY
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.backup_options import MakeUploader, backup_options, last_upload_failed
-from kafkalite.cli.options import command_config_option, connect, is_url, require_extra, settings_option, store_argument
+from kafkalite.cli.options import (
+    NonEmptyPath,
+    command_config_option,
+    connect,
+    is_url,
+    require_extra,
+    settings_option,
+    store_argument,
+)
 from kafkalite.cli.service import (
     ServiceCommand,
     http_port_option,
@@ -73,11 +81,11 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
 )
 @click.option(
     "--tls-cert",
-    type=click.Path(),
+    type=NonEmptyPath(),
     metavar="FILE",
     help="Enable TLS with the certificate chain in this PEM file.",
 )
-@click.option("--tls-key", type=click.Path(), metavar="FILE", help="The private key, if it is in a separate file.")
+@click.option("--tls-key", type=NonEmptyPath(), metavar="FILE", help="The private key, if it is in a separate file.")
 @click.option(
     "--insecure",
     is_flag=True,

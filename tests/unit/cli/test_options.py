@@ -169,3 +169,30 @@ def test_a_wrong_line_of_a_login_is_not_printed(run: Run, tmp_path: Path) -> Non
     assert result.exit_code == 2
     assert "line 2" in result.stderr
     assert ("sesame" in result.stderr) is False
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("cluster", "status", "127.0.0.1:1", "--secret"),
+        ("cluster", "run", "data/", "--name", "a", "--peers", "a=127.0.0.1:1", "--secret"),
+        ("cluster", "secret", "new.pem", "--peers", "a=127.0.0.1:1", "--from"),
+        ("serve", "shop.klite", "--tls-cert"),
+        ("serve", "shop.klite", "--tls-key"),
+        ("metrics", "shop.klite", "--tls-cert"),
+        ("metrics", "shop.klite", "--tls-key"),
+    ],
+    ids=lambda arguments: f"{arguments[0]} {arguments[1]} {arguments[-1]}",
+)
+def test_an_empty_path_of_a_secret_is_refused(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+
+    # This is what a shell passes for "$SECRET" if the variable is not set.
+    result = run(*arguments, "")
+
+    assert result.exit_code == 2
+    assert arguments[-1] in result.stderr
+    assert "the path is empty" in result.stderr
+    assert list(tmp_path.iterdir()) == []
