@@ -102,6 +102,7 @@ class Scan:
         thread.after(0, lambda: self._run(reader))
 
     def _run(self, reader: Reader) -> None:
+        """Read new records and notify their followers, in the scan's thread, until the scan is closed."""
         while not self.is_closed:
             try:
                 self._between_reads()

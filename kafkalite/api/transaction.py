@@ -1007,6 +1007,7 @@ class Transaction:
         return member_offsets
 
     def _new_commit(self, member_offsets: MemberOffsets | None) -> Commit:
+        """Return a commit of what was sent. Its *expectations* are the offsets that must not have changed."""
         commit = Commit()
         commit.member_offsets = member_offsets
         commit.group_offsets = self._group_offsets
@@ -1040,6 +1041,7 @@ class Transaction:
         return late_part
 
     def _store(self, commit: Commit, deadline: Deadline, seconds: float) -> None:
+        """Pass a commit to the writer, unless it has nothing to write or to check."""
         has_state = commit.member_offsets or commit.group_offsets or self._has_transactional_id
         # The priority decides how much of a full store's reserve the commit may use. It is lowest with records.
         commit.priority = Priority.of_transaction(has_records=commit.appends, has_state=has_state)

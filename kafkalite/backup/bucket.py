@@ -67,6 +67,7 @@ class Bucket:
         self.url = url.rstrip("/")
         self._is_local = url.startswith("file:")
         self._opened: Any = None
+        """obstore's store. For `file://` it is opened on first use, because the directory may not exist yet."""
         self._is_checked = False
         if self._is_local:
             return
@@ -98,6 +99,10 @@ class Bucket:
             disk.refuse_links(root / name, *(root / directory for directory in Path(name).parents[:-1]))
 
     def _request(self, what: str, call: Callable[[], T]) -> T:
+        """Return the result of a call of obstore, and translate its errors. `what` names the action, as in `get NAME`.
+
+        A fault point is a place at which tests can inject a failure.
+        """
         disk.fault_point(f"bucket {what}")
         try:
             result = call()
@@ -134,6 +139,7 @@ class Bucket:
                 return False
 
         def put_file() -> bool:
+            """Like `put`, for `file://`: also give the object and its directories their permissions."""
             root = Path(self._store(create=True).prefix)
             access = self._file_access(root)
             # obstore creates a file by the umask, so its directories protect it until it has its permissions.

@@ -81,7 +81,9 @@ class _Snapshot:
     size: int
     time_ms: int
     beginning: Entry | None = None
+    """The log's object that marks where the generation begins, once it is written."""
     parts: int = 0
+    """The number of objects that are uploaded so far."""
 
 
 class _Overtaken(Exception):  # noqa: N818  (a signal)
@@ -96,7 +98,9 @@ class Shipper:
         self._bucket = bucket
         self._policy = policy
         self._id = disk.random_bytes(8)
+        """Written into each object, so that an earlier attempt can be told from a put of another uploader."""
         self._destination = f"{hash64(bucket.url.encode()):016x}"
+        """Identifies this URL in the name of the store's upload state file."""
 
         self._head = self._entry(name_of(LOG, 0))._replace(time_ms=0)
         """The last object of the log."""
@@ -291,6 +295,7 @@ class Shipper:
         return "" if claim.era // RESTORE_ERAS == owner_token else superseded_problem
 
     def _restart(self, reason: str) -> None:
+        """Give up the current generation and any snapshot in progress, so that a new snapshot is taken."""
         rarely.warning("the backup %s begins a new generation, because %s", self._bucket.url, reason)
         self._generation = self._snapshot = None
 
@@ -438,6 +443,7 @@ class Shipper:
         return self._head
 
     def _upload_snapshot(self, snapshot: _Snapshot) -> None:
+        """Upload parts of a snapshot for about one interval. After the last part, mark its generation complete."""
         beginning = snapshot.beginning or self._begin(snapshot)
         if beginning is None:
             return

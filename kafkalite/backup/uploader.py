@@ -82,7 +82,9 @@ class Uploader:
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
         self._closing = Deadline(None)
+        """When to give up the last upload. It never passes before `close` is called."""
         self._process = disk.process_id()
+        """In a forked child, which does not have the thread, `close` does nothing."""
         self._error: Exception | None = None
         self._refusal = ""
         self._role: tuple[bool, int] | None = None
@@ -255,6 +257,7 @@ class Uploader:
                 self.release()
 
     def _follow(self) -> None:
+        """Run steps in the background thread until `close` or a fatal error. Other errors are retried with backoff."""
         backoff = Backoff(initial=min(self._interval, MAX_BACKOFF), factor=2, maximum=MAX_BACKOFF, jitter=0)
         # After `close`, two more rounds complete, because the first may only finish a snapshot from before that call.
         last_rounds = 2

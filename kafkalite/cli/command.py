@@ -41,6 +41,7 @@ class StoreCommand(click.RichCommand):
         return option_values, words
 
     def _is_store_given(self, ctx: click.Context, args: list[str]) -> bool:
+        """Return whether the first word that is not an option is the store, by the rules at the top of this module."""
         option_values, words = self.parse_options(ctx, args)
         arguments = [parameter for parameter in self.params if isinstance(parameter, click.Argument)]
         # `nargs` is -1 for an argument that takes any number of words.

@@ -94,6 +94,7 @@ class Configuration:
                 raise _unknown(f"the environment has the unknown variable {name}", name, names)
 
     def _set_from_file(self, key: str, value: Any, where: str) -> None:
+        """Check and set the value of a TOML key. `where` names the key and the file, for error messages."""
         parameter = self._parameters[key]
         if key == SETTINGS_KEY:
             if not isinstance(value, dict):
@@ -178,6 +179,7 @@ def _unknown(problem: str, name: str, known: Iterable[str]) -> click.UsageError:
 
 
 def _toml_types(parameter: click.Parameter) -> tuple[type, ...]:
+    """Return the Python types that a parameter's value may have in the TOML file."""
     if isinstance(parameter.type, click.types.BoolParamType):
         return (bool,)
     if isinstance(parameter.type, click.types.IntParamType):
@@ -190,6 +192,7 @@ def _toml_types(parameter: click.Parameter) -> tuple[type, ...]:
 
 
 def _is_valid(parameter: click.Parameter, text: str) -> bool:
+    """Return whether a parameter accepts a text. click's own error is not used, because it quotes the value."""
     if isinstance(parameter.type, click.File):  # Converting the value would open the file.
         return text == "-" or os.path.exists(text)  # noqa: PTH110  (`Path` raises for a long name)
     try:

@@ -75,6 +75,7 @@ def print_summary(usage: DiskUsage, store: str) -> None:
 
 
 def _notes(usage: DiskUsage, store: str) -> list[str]:
+    """Return the remarks below the sizes: how to reclaim space, and whether they are estimated."""
     notes = []
     if command := usage.reclaim_command(store):
         size = output.size(usage.reclaimable_bytes + usage.overdue_bytes)

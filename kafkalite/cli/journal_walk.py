@@ -4,6 +4,9 @@ Frames are read in journal order. After a frame that fails verification, the wal
 reports the bytes in between as `JournalDamage`. A segment ends where its successor says. Frames after that end were not
 accepted by recovery, and are not read. The last frame of the last segment is followed by free space, and possibly by an
 unfinished write. If the cleaner frees a segment meanwhile, the walk finds its live batches in later segments.
+
+A *frame* holds one record batch. Its *chain* is a checksum that also covers the frames before it. An *extent* is the
+space of a segment on disk, whether or not it has a valid header.
 """
 
 import contextlib
@@ -49,6 +52,7 @@ class OpenJournal:
         self._list_segments()
 
     def _list_segments(self) -> None:
+        """Read the segment headers again, and set `headers`, `size`, `_successors` and `_headless`."""
         extents = self.journal.segments.extents()
         self.headers: list[Header] = []
         for header in [extent.header for extent in extents if extent.header]:
@@ -66,6 +70,7 @@ class OpenJournal:
         likely_numbers = [*sorted(missing), max(numbers, default=0) + 1]
 
         self._headless: list[Extent] = []
+        """The extents without a valid header, once for each segment number that they may have."""
         for extent in extents:
             if not extent.header:
                 candidates = likely_numbers if extent.number == segment.UNKNOWN else [extent.number]
@@ -106,6 +111,7 @@ class OpenJournal:
         return any(header.skips(number) for header in self.headers)
 
     def _segment(self, header: Header, successor: Header | None) -> Iterator[Frame | JournalDamage]:
+        """Yield the frames of one segment, and the damage between and after them."""
         position = header.start
         chain = header.checksum
         stop = self._end_of(header, successor)

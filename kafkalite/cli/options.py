@@ -114,6 +114,7 @@ def require_extra(module: str) -> None:
 
 
 def _checked_store(store: str | None, allows_url: bool, allows_memory: bool) -> str:
+    """Return the store's location. Raises `click.UsageError` if it is missing, or this command cannot use it."""
     if not store:
         raise click.UsageError(
             f"no store was specified: pass its path as the first argument, such as shop.klite, or set {ENVIRONMENT}"

@@ -223,6 +223,7 @@ def progress(what: str, total: int | None = None, unit: Unit = "items") -> Itera
 
 
 def _columns(total: int | None, unit: Unit) -> list[Any]:
+    """Return the columns of a progress display. It has a bar only if the total is known."""
     columns: list[Any] = [SpinnerColumn(), TextColumn("{task.description}")]
     if total is not None:
         columns.append(BarColumn(bar_width=None))

@@ -125,9 +125,11 @@ def parse(text: str) -> PositionSpec:
 
 
 def _parse_time(text: str, word: str) -> PositionSpec:
+    """Parse `word`, the part of the position `text` after the `@`."""
     if word.startswith("-"):
         return PositionSpec(text, "ago", timedelta(milliseconds=duration_ms(word[1:])))
     try:
+        # Eight digits are a date, and not seconds since 1970.
         if word.isdecimal() and len(word) != len("20130101"):
             timestamp_ms = int(word) if len(word) > MS_DIGITS else 1000 * int(word)
             return PositionSpec(text, "time", datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=timestamp_ms))

@@ -95,6 +95,7 @@ def printer(text: str, nulls: bytes = b"", escapes: bool = False) -> Printer:
 
 
 def _part_printer(part: Part, nulls: bytes, escapes: bool) -> Printer:
+    """Return the printer of one literal or field. With `escapes`, text without a modifier is made printable."""
     if isinstance(part, bytes):
         return lambda _, __: part
 
@@ -131,6 +132,7 @@ def _part_printer(part: Part, nulls: bytes, escapes: bool) -> Printer:
 
 
 def _number(part: FormatField) -> Callable[[int], bytes]:
+    """Return the function that prints a number as the field's modifier says. A binary one keeps its low bytes."""
     size = _NUMBER_SIZES.get(part.modifier or "")
     if size:
         modulus = 1 << (8 * size)
@@ -155,6 +157,7 @@ def _time(part: FormatField) -> Callable[[int], bytes]:
 
 
 def _text(part: FormatField, escapes: bool) -> Callable[[bytes], bytes]:
+    """Return the function that prints a topic, a key or a value as the field's modifier says."""
     encoders: dict[str | None, Callable[[bytes], bytes]] = {
         None: _escaped if escapes else bytes,
         "hex": lambda data: data.hex().encode(),
@@ -237,6 +240,7 @@ class LineFormat:
         return Line(**{name: decode(text) for (name, decode), text in zip(self._fields, self._cut(line), strict=True)})
 
     def _cut(self, line: bytes) -> Iterator[bytes]:
+        """Yield the text of each field of a line. The last field takes the rest, even if it contains a separator."""
         first = self._before[0]
         if not line.startswith(first):
             raise FormatError(f"it does not begin with {first.decode('utf-8', 'backslashreplace')!r}")
@@ -253,6 +257,7 @@ _NAMES: Final = {"v": "value", "k": "key", "p": "partition", "t": "topic", "d": 
 
 
 def _decoder(part: FormatField) -> Callable[[bytes], Any]:
+    """Return the function that converts a field's text to its part of a `Line`. Raises `FormatError`."""
     if part.letter in "kv" and part.modifier in _DECODERS:
         return _DECODERS[part.modifier]
     plain: dict[str, Callable[[bytes], Any]] = {"t": _utf8, "p": _whole_number, "d": _whole_number, "h": _header_list}
@@ -336,6 +341,7 @@ def read_json(line: bytes) -> Line:
 
 
 def _json_bytes(members: dict[str, Any], name: str) -> bytes | None:
+    """Return the member `name` or `name_base64` as bytes, which are `ExactBytes` if they must not be converted."""
     encoded = members.get(f"{name}_base64")
     if encoded is not None:
         return unbase64(encoded)

@@ -236,12 +236,14 @@ class TopicEncoder(Generic[K, V]):
     def _check_format(
         self, part: recorded.Part, serde_format: str, column: Sequence[Raw], max_block: float | None
     ) -> None:
+        """Raise if the topic's recorded format for keys or values, as `part` says, does not accept the serde's."""
         setting = f"{part}_format"
         if recorded.accepts(self.state.settings[setting], serde_format):
             return
 
         # A null is the same in every format, so a column of nulls is always accepted.
         if any(data is not None for data in column):
+            # The cached setting may be outdated, so it is read again before the records are refused.
             topic_format = self._refreshed(max_block).settings[setting]
             recorded.check_format(self.state.name, part, topic_format, serde_format)
 

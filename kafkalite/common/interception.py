@@ -126,6 +126,7 @@ def headers_for(send: SendInfo) -> list[HeaderTuple]:
 
 
 def _encoded(headers: Mapping[str, str | bytes]) -> HeaderTuple:
+    """Convert the headers that an interceptor has returned to those of a record. Raises `SerializationError`."""
     pairs = []
     for name, value in headers.items():
         data = value.encode() if isinstance(value, str) else value

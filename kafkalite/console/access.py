@@ -58,6 +58,7 @@ class AccessMiddleware:
         await responder(scope, receive, send_with_headers)
 
     def _refusal(self, scope: Scope) -> str | None:
+        """Return why an HTTP request is refused, or None if it may pass."""
         headers = Headers(scope=scope)
         host = headers.get("host", "")
         if host.partition(":")[0] not in HOSTS:
@@ -65,6 +66,7 @@ class AccessMiddleware:
         if scope["path"] == "/" or scope["path"].startswith("/static/"):
             return None
         expected = {"origin": f"http://{host}", "sec-fetch-site": "same-origin"}
+        # A missing header is accepted: the request still needs the token.
         if any(headers.get(name, value) != value for name, value in expected.items()):
             return "Only the console's own page may send this request."
         if not has_token(scope, self._token):

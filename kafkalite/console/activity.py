@@ -68,6 +68,7 @@ class Sampler:
             return None
 
     def _stats(self) -> Stats | None:
+        """Return the store's statistics, or None if they are unavailable. A backend without a journal is asked once."""
         if not self._has_journal:
             return None
         try:
@@ -102,6 +103,7 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
         return round((later - earlier) / seconds, 1)
 
     def describe(name: str, later: TopicTotals, earlier: TopicTotals) -> dict[str, Any]:
+        """Return a topic's row. Its record rate is at most its offset rate, which is used if there are no counts."""
         offsets_per_s = offset_rate(later.end_offset, earlier.end_offset)
         records_per_s = rate(later.appended_records, earlier.appended_records)
         if records_per_s is None:
@@ -145,6 +147,7 @@ def compare(before: Sample, now: Sample) -> dict[str, Any]:
 
 
 def _compare_stats(before: Stats, now: Stats, seconds: float) -> dict[str, Any]:
+    """Return the store's commit and flush rates, the mean duration of a flush, and its current sizes."""
     flushes = max(0, now.flushes - before.flushes)
     flush_seconds = now.flush_seconds - before.flush_seconds
     return {

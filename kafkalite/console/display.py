@@ -92,6 +92,7 @@ def _text_prefix(data: bytes, max_characters: int) -> str | None:
 
 
 def _detect_type(data: bytes, plain: str | None) -> str:
+    """Guess how to display data. `plain` is its start as text, or None if it is not printable."""
     if plain is not None:
         if plain.lstrip()[:1] in ("{", "["):
             return "json"
@@ -212,9 +213,11 @@ def _field(fields: dict[str, msgspec.Raw], path: str) -> bytes | None:
 
 
 def _fields(data: bytes | None) -> dict[str, msgspec.Raw]:
+    """Return the members of a JSON or MessagePack object, each as JSON. Other or very large data has none."""
     if not data or len(data) > MAX_DECODED_BYTES:
         return {}
     try:
+        # The first byte of a MessagePack map is never ASCII.
         if data[:1].isascii():
             return _decode_object(data)
         return _decode_object(full_text(data, "msgpack")["text"])

@@ -58,6 +58,7 @@ class Live:
         """When the running sample counts as stalled."""
         self._changed = threading.Condition()
         self._requested = 1
+        """Counts the requests for a sample: the first one, and each call of `refresh`."""
         self._completed = 0
         """The value of `_requested` when the last complete sample started."""
         self._is_stopping = False
@@ -145,6 +146,7 @@ class Live:
         return [broker._asdict() for broker in self._store.admin.brokers()]
 
     def _run(self) -> None:
+        """Take samples until the `with` block ends, each after a pause or a call of `refresh`."""
         sampler = Sampler(self._store)
         durations: deque[float] = deque(maxlen=2)  # the shorter one counts, since an outage makes a single one long
         outage = Outage("reading the store's metrics", "kafkalite.console")
@@ -173,6 +175,7 @@ class Live:
                 self._changed.wait_for(lambda: self._requested > self._completed, pause)
 
     def _add(self, now: Sample) -> None:
+        """Make a sample the current snapshot, and add it to the charts' history if it is a point."""
         bases = self._bases
         is_point = bool(bases) and now.time - bases[-1].time >= INTERVAL_SECONDS / 4
         if is_point or not bases:

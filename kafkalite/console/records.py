@@ -232,6 +232,7 @@ class RecordOperations:
 
 
 def _row(record: RawRecord, key: bytes | None, value: bytes | None, record_filter: RecordFilter) -> Row:
+    """Return a record as a list shows it. `key` and `value` are the result of `record_filter.decode`."""
     return {
         "partition": record.partition,
         "offset": record.offset,
@@ -264,6 +265,7 @@ def _excerpt(data: bytes | None, kind: str, record_filter: RecordFilter) -> Row:
 
 
 def _stored(topic: str, part: recorded.Part, format_name: str, encoding: Encoding, text: str) -> bytes | None:
+    """Return the bytes to append: hexadecimal input as it is, and other input in the topic's format."""
     data = _encode(part, encoding, text)
     if data is None or encoding == "hex":
         return data
@@ -271,6 +273,7 @@ def _stored(topic: str, part: recorded.Part, format_name: str, encoding: Encodin
 
 
 def _encode(part: str, encoding: Encoding, text: str) -> bytes | None:
+    """Return the bytes for text that the user entered. JSON is only validated. `part` is for the error message."""
     if encoding == "null":
         return None
     try:

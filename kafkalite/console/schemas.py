@@ -26,6 +26,8 @@ MAX_LINE_CHARACTERS: Final = 2000
 
 
 class _Version(msgspec.Struct):
+    """The value of a SCHEMA record. `deleted` marks a soft deletion."""
+
     version: int
     id: int
     schema: str
@@ -58,6 +60,7 @@ class SchemaOperations:
         self._end = 0
         self._versions: defaultdict[str, dict[int, _Version]] = defaultdict(dict)
         self._levels: dict[str | None, str | None] = {}
+        """The compatibility level of each subject, and the global one under None."""
 
     def subjects(self, listing: Listing = FIRST_PAGE, topic: str | None = None) -> Row:
         """List all subjects, or those of a topic's keys and values, with their latest versions."""
@@ -110,6 +113,7 @@ class SchemaOperations:
         }
 
     def _catch_up(self) -> None:
+        """Apply the new records, or start over if the topic was replaced or trimmed. The caller holds `_lock`."""
         try:
             topic = open_topic(self._store, TOPIC)
         except UnknownTopicError:

@@ -60,6 +60,8 @@ def _limited(console: ASGIApp, token: str) -> uvicorn.Config:
     unauthenticated: dict[object, asyncio.Transport] = {}
 
     class Connection(H11Protocol):
+        """A connection that is in `unauthenticated`, by its client's address, until it sends the token."""
+
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
             unauthenticated[self.client] = transport

@@ -84,6 +84,7 @@ def source(
     """
 
     def rows() -> Iterator[Any]:
+        """Yield batches of the rows that are new since the last run, and advance the positions in dlt's state."""
         raw = store.topic(topic, create=False)
         typed = store.topic(topic, key=key, value=optional(value), create=False)
         state = dlt.current.resource_state()
@@ -276,6 +277,7 @@ def _location(record: Record[Any, Any]) -> str:
 
 
 def _row(record: Record[Any, Any]) -> dict[str, Any]:
+    """Return a record as a row: the fields of its value, and its metadata in columns that start with `_`."""
     value = _plain(record.value)
     if isinstance(value, dict):
         fields = value
@@ -462,6 +464,8 @@ def _refusal(reason: str) -> DestinationTerminalException:
 
 
 class _Job(client.RunnableLoadJob):
+    """Stages the rows of one file of a load. dlt calls `run`."""
+
     _job_client: "_Client"
 
     def run(self) -> None:
@@ -474,6 +478,7 @@ class _Job(client.RunnableLoadJob):
             raise DestinationTerminalException(str(error)) from error
 
     def _records(self, lines: Iterable[bytes]) -> Iterator[tuple[bytes | None, bytes]]:
+        """Yield a key and a JSON value for each row of the job's file. The key is None without a primary key."""
         columns = self._schema.get_table_columns(self.load_table_name, include_incomplete=True)
         key_names = sorted(name for name, column in columns.items() if column.get("primary_key"))
         has_nested_tables = any(table.get("parent") for table in self._schema.tables.values())
@@ -515,6 +520,8 @@ class _Configuration(client.DestinationClientDwhConfiguration):
 
 
 class _Client(client.JobClientBase, client.WithStateSync):
+    """The destination's side of dlt's interface. `_Loads` stores what its methods read and write."""
+
     config: _Configuration
     store: Store
 

@@ -105,6 +105,7 @@ def _record_load_id(file: BinaryIO, load_id: str) -> None:
 
 
 def _refuse_outdated(files: Mapping[str, BinaryIO], expected_ids: Mapping[str, str], own_ids: Collection[str]) -> None:
+    """Raise if a lock file names a load other than the one that it had during the extraction, or one of `own_ids`."""
     for path, file in files.items():
         load_id = _last_load_id(file)
         # The file is empty if a local folder was moved to a new host.
@@ -120,6 +121,7 @@ _load_package: Final = Load.load_single_package
 
 @wraps(_load_package)
 def _load_package_exclusively(loader: Load, load_id: str, schema: dlt.Schema) -> None:
+    """Replace dlt's method that loads a package, so that the package of an export is loaded under its locks."""
     packages = loader.load_storage.normalized_packages
     state: Any = packages.get_load_package_state(load_id)
     if STATE_KEY not in state or packages.has_abort_flag(load_id):

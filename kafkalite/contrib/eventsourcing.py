@@ -85,6 +85,8 @@ def _topic_name(application: str, purpose: str) -> str:
 
 
 class _Recorder:
+    """The base of the recorders, which is the package's term for the objects that store and read its data."""
+
     def __init__(self, store: Store, name: str, *, create: bool = True, id_type: type[UUID | str] = UUID) -> None:
         self.store = store
         self._name = name
@@ -93,6 +95,7 @@ class _Recorder:
 
     @_translated_errors()
     def _topic(self, purpose: str, value: type, **settings: Any) -> kafkalite.Topic[str, Any]:
+        """Open or create the topic for a purpose, such as "events", with room for records of `MAX_RECORD_BYTES`."""
         name = _topic_name(self._name, purpose)
         settings |= {"key": str, "value": value, "partitions": 1, "key_index": True}
         with suppress(TopicSettingsError):
@@ -277,6 +280,8 @@ def _notification(record: Record[Any, bytes], id_type: type[UUID | str]) -> Noti
 
 
 class _Subscription(persistence.Subscription[ApplicationRecorder]):
+    """Follows the events after the notification id `gt`. `topics` are the types of events to return, or empty."""
+
     def __init__(self, recorder: ApplicationRecorder, gt: int | None, topics: Sequence[str], id_type: type) -> None:
         super().__init__(recorder, gt, topics)
         self._id_type = id_type
@@ -293,6 +298,7 @@ class _Subscription(persistence.Subscription[ApplicationRecorder]):
                 if self._has_been_stopped:
                     break  # type: ignore[unreachable]
                 raise
+            # A notification id is its offset plus 1. The read starts too early if `gt` was beyond the topic's end.
             if record is not None and record.offset >= (self._last_notification_id or 0):
                 notification = _notification(record, self._id_type)
                 if not self._topics or notification.topic in self._topics:

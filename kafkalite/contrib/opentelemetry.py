@@ -105,6 +105,7 @@ class _Tracing:
         return _Tracing, (None, self._has_own_provider or _has_global_provider())
 
     def on_send(self, send: SendInfo) -> dict[str, str]:
+        """Record a span for a send, and return the headers through which its consumers continue the trace."""
         attributes = _common_attributes("send", send.destination, send.task_name, send.task_id)
         if send.record_count > 1:
             attributes["messaging.batch.message_count"] = send.record_count

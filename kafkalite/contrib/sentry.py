@@ -109,6 +109,7 @@ def _attempt_scope(attempt: AttemptInfo) -> Iterator[None]:
 
 
 def _capture_failure(attempt: AttemptInfo, error: BaseException) -> None:
+    """Send the permanent failure of a record or a task to Sentry."""
     client = sentry_sdk.get_client()
     if not client.is_active():
         _warn_of_missing_client()
@@ -155,6 +156,7 @@ def _describe(scope: sentry_sdk.Scope, attempt: AttemptInfo) -> None:
 
 
 def _remove_data(event: "Event", _hint: "Hint") -> "Event":
+    """Remove from an event what may contain keys, values or arguments: local variables, and some messages."""
     exceptions = event.get("exception", {}).get("values", ())
     threads = event.get("threads", {}).get("values", ())
     for entry in (*exceptions, *threads):

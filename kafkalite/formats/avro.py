@@ -37,6 +37,7 @@ class _Input(BytesIO):
         return data
 
     def long(self) -> int:
+        """Read a zigzag varint, which is how Avro writes an int, a long, a length and an index."""
         number = shift = 0
         while byte := self.read(1):
             number |= (byte[0] & 0x7F) << shift
@@ -48,6 +49,7 @@ class _Input(BytesIO):
         raise DeserializationError(_TRUNCATED)
 
     def choose(self, choices: list[Any]) -> Any:
+        """Read an index, and return that branch of a union or that symbol of an enum."""
         index = self.long()
         if not 0 <= index < len(choices):
             raise DeserializationError(f"it has the index {index} for a union or an enum of {len(choices)}")
@@ -148,6 +150,7 @@ def reader(root: Any, names: Mapping[str, Any]) -> Callable[[bytes], Any]:
 
 
 def _compile(schema: Any, named: Mapping[str, _Read]) -> _Read:
+    """Return the reader of a type. `named` has those of the named types, by the time that data is read."""
     if isinstance(schema, str):
         if schema in _PRIMITIVES:
             return _PRIMITIVES[schema]
@@ -159,9 +162,11 @@ def _compile(schema: Any, named: Mapping[str, _Read]) -> _Read:
 
 
 def _compile_type(schema: dict[str, Any], named: Mapping[str, _Read]) -> _Read:
+    """Return the reader of a type that is written as a JSON object, without its logical type."""
     match schema["type"]:
         case "record" | "error":
             fields = [(field["name"], _compile(field["type"], named)) for field in schema["fields"]]
+            # Each field counts as a value, and a long name as more, because every decoded record repeats it.
             weight = sum(1 + len(name) // CHARACTERS_PER_VALUE for name, _ in fields)
 
             def read_record(data: _Input) -> dict[str, Any]:

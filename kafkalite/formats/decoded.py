@@ -116,6 +116,7 @@ def json_encoder(convert_unknown: Callable[[Any], Any]) -> Callable[[Any], bytes
 
 
 def _finite(value: Any) -> Any:
+    """Copy a value, with each NaN and infinity replaced by its name as a string."""
     if type(value) is dict:
         return dict(zip(value, map(_finite, value.values()), strict=True))
     if type(value) is list:

@@ -6,6 +6,8 @@ the meantime. The offsets in a merged topic are not mirrored: a group would skip
 
 A share group's start offset is that of its first unfinished record. The rest of its state is not mirrored, so the
 records after that offset are delivered in the target even if they are finished in the source.
+
+A topic is *merged* if a partition of its copy receives several source partitions.
 """
 
 from collections.abc import Iterable, Mapping
@@ -81,6 +83,7 @@ class GroupOffsetSync:
         self._omissions.add(subject, f"{subject}: {reason}")
 
     def _changed(self, group_id: str, offsets: dict[TopicPartition, int]) -> dict[TopicPartition, int]:
+        """Return a group's source offsets that are not synchronized yet, for the partitions that are mirrored."""
         synced = self._synced.get(group_id, {})
         return {
             topic_partition: offset

@@ -285,6 +285,7 @@ class MirrorSession:
         self._target = target
         self._plan = plan
         self._report = report
+        """Called with the number of records that were just copied, and the lag."""
         self._omissions = omissions
 
         self._check_not_a_clone()
@@ -330,6 +331,7 @@ class MirrorSession:
                 self._omissions.find_configuration(self._source, self._target)
 
     def _poll(self, stop: threading.Event, until: Literal["end"] | None) -> None:
+        """Copy in rounds: topics and settings if due, records, then group offsets. `"end"` makes only one round."""
         topics_due = monotonic()
         groups_due = topics_due
         while True:
@@ -475,6 +477,10 @@ class MirrorSession:
         return count + self._commit(commit)
 
     def _new_batches(self, *, is_final: bool) -> Iterator[tuple[MirroredTopic, RawBatch, int]]:
+        """Yield each batch that has uncopied records, with its topic and the number of its records already copied.
+
+        `is_final` means that no later read follows. A topic that was deleted in the source is dropped from the session.
+        """
         for topic in list(self._topics.values()):
             try:
                 for batch, copied in topic.new_batches(is_final=is_final):

@@ -176,6 +176,7 @@ class MirroredTopic:
     # Validating positions
 
     def _conflict(self, partition: int, reason: str, end: int = -1) -> OffsetConflictError:
+        """Return the error for a copy that cannot be continued. `end` is the source's end offset, or -1 if unknown."""
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
             f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "

@@ -71,6 +71,7 @@ class Omissions:
         list_target: Callable[[], Collection[Hashable]],
         command: str,
     ) -> None:
+        """Report how many items only the source has, and the `command` that creates them. If none, clear `subject`."""
         # Copying records needs no right to list users or ACLs, so a failure here must not stop the mirror.
         try:
             missing = set(list_source())

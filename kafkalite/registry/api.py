@@ -186,6 +186,7 @@ def _fields(subjects: RegistryState, request: Request, version: Version) -> Fiel
 
 
 def _text(subjects: RegistryState, request: Request, version: Version) -> Any:
+    """Return the response that is only the schema: bytes for Protobuf, and otherwise its JSON."""
     fields = _fields(subjects, request, version)
     if fields.get("schemaType") == schema.PROTOBUF:
         return fields["schema"].encode()
@@ -240,6 +241,7 @@ def _check_subject(subject: str) -> None:
 
 
 def _delete_subject(subjects: RegistryState, request: Request) -> Outcome:
+    """Soft-delete a subject, or remove a soft-deleted one with `permanent`. Respond with its version numbers."""
     (subject,) = request.path
     _check_writable(subjects, subject)
     live = subjects.versions(subject)
@@ -413,6 +415,7 @@ def _get_level(subjects: RegistryState, request: Request) -> Outcome:
 
 
 def _set_level(_: RegistryState, request: Request) -> Outcome:
+    """Set the compatibility level of the subject in the path, or the global one if the path has none."""
     for subject in request.path:
         _check_subject(subject)
     settings = request.body if isinstance(request.body, dict) else {}

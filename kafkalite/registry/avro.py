@@ -134,6 +134,7 @@ def _check_defaults(names: Mapping[str, Any]) -> None:
 
 
 def _is_scalar_of(value: Any, schema: Any) -> bool:
+    """Return whether a default, as JSON, is a value of a primitive, enum or fixed type."""
     match kind := _type(schema):
         case "int" | "long":
             limit = 1 << (31 if kind == "int" else 63)
@@ -141,6 +142,7 @@ def _is_scalar_of(value: Any, schema: Any) -> bool:
         case "float" | "double":
             return type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity")  # as Java writes them
         case "bytes" | "fixed":
+            # Avro's JSON has bytes as a string with one code point from 0 to 255 for each.
             is_bytes = isinstance(value, str) and max(value, default="") <= "\xff"
             return is_bytes and (kind == "bytes" or len(value) == schema["size"])
         case "enum":
@@ -228,7 +230,9 @@ class _Resolution:
         self._writer = writer
         self._steps = 0
         self._compared: set[tuple[str, str]] = set()
+        """The pairs that this pass has reached. They count as compatible unless they are in `_different`."""
         self._different: dict[tuple[str, str], str] = {}
+        """The first difference of each incompatible pair. It is kept from pass to pass."""
 
     def run(self) -> str | None:
         while True:
@@ -254,6 +258,7 @@ class _Resolution:
             yield f"{path or '/'}: no branch of the reader's union can read {_type(writer)}"
 
     def _compare_types(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
+        """Yield the differences between two types that are not unions, and whose names are resolved."""
         kind = _type(reader)
         written = _type(writer)
         location = path or "/"
@@ -280,6 +285,7 @@ class _Resolution:
             yield f"{location}: precision or scale of the decimals differ"
 
     def _compare_records(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
+        """Yield the first difference between two records. Each pair is compared at most once in a pass."""
         pair = reader["name"], writer["name"]
         if pair not in self._compared and pair not in self._different:
             self._compared.add(pair)

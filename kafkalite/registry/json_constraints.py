@@ -152,17 +152,22 @@ class _Translator:
 
     def __init__(self, document: Any, references: Mapping[str, Any], *, is_strict: bool) -> None:
         self._documents = {**references, "": document}
+        """The referenced schemas by name, and the schema itself under the empty name."""
         self._is_strict = is_strict
         self._pattern_seconds = 0.0
         self._patterns: set[str] = set()
+        """The patterns that were found valid."""
         self._by_uri: dict[str, Any] = dict(self._documents)
+        """What a `$ref` can name: the documents, and the subschemas that have an id or an anchor."""
         self._scopes: dict[int, _Scope] = {}
         self._nodes: dict[int, SchemaNode] = {}
         self._pending: list[Any] = []
+        """The subschemas that have a node, in the order in which `run` fills in their constraints."""
         for name, indexed in self._documents.items():
             self._index(indexed, _Scope(name, _draft(indexed)))
 
     def run(self) -> SchemaNode:
+        """Translate all subschemas that the root reaches, and return the root. Raises `ValueError`."""
         root = self._node(self._documents[""])
         for schema in self._pending:  # the list grows while the loop runs
             self._nodes[id(schema)].constraints += self._constraints(schema)
@@ -204,6 +209,7 @@ class _Translator:
                 self._index(value, scope)
 
     def _node(self, schema: Any) -> SchemaNode:
+        """Return the node of a subschema. A new one stays empty until `run` fills it, so that cycles are possible."""
         if isinstance(schema, bool):
             return SchemaNode() if schema else NOTHING
         if not isinstance(schema, dict):
@@ -218,6 +224,7 @@ class _Translator:
         return next((self._node(schema[keyword]) for keyword in keywords if keyword in schema), ANYTHING)
 
     def _reference(self, reference: str, scope: _Scope) -> Constraint:
+        """Resolve a `$ref` to an `allOf` of its target. A metaschema is not loaded, and is compared by its URI."""
         address, _, fragment = reference.partition("#")
         candidates = (urljoin(scope.base, address), address)
         uri = next((candidate for candidate in candidates if candidate in self._by_uri), None)
@@ -238,6 +245,7 @@ class _Translator:
         return Constraint("allOf", None, (self._node(target),))
 
     def _constraints(self, whole: dict[str, Any]) -> Iterator[Constraint]:
+        """Yield the constraints of a subschema. `whole` includes the keywords that its draft ignores."""
         scope = self._scopes.get(id(whole), _Scope("", None))
         schema = _effective(whole, scope.draft)
         if self._is_strict and scope.draft is None:
@@ -283,6 +291,7 @@ class _Translator:
         return json.dumps(self._documents, sort_keys=True)
 
     def _check_pattern(self, pattern: str) -> None:
+        """Raise `ValueError` if a new schema's regular expression is invalid, or too costly to compile."""
         if not self._is_strict or pattern in self._patterns:
             return
         if self._pattern_seconds > MAX_PATTERN_SECONDS:
@@ -303,6 +312,7 @@ class _Translator:
     def _object_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
         named = dict(sorted(schema.get("properties", {}).items()))
         patterns = dict(sorted(schema.get("patternProperties", {}).items()))
+        # Without applicators such as `allOf`, `unevaluatedProperties` means the same as `additionalProperties`.
         unevaluated = [] if _has_applicators(schema) else ["unevaluatedProperties"]
         others = self._child(schema, "additionalProperties", *unevaluated)
         if named or patterns or others is not ANYTHING:
@@ -324,6 +334,7 @@ class _Translator:
 
     def _array_constraints(self, schema: Mapping[str, Any]) -> Iterator[Constraint]:
         is_tuple = isinstance(schema.get("items"), list)  # the form before draft 2020-12
+        # Without applicators such as `allOf`, `unevaluatedItems` applies to all items after the prefix.
         unevaluated = [] if _has_applicators(schema) else ["unevaluatedItems"]
         if is_tuple:
             prefix = schema["items"]
@@ -375,6 +386,7 @@ def _has_applicators(schema: Mapping[str, Any]) -> bool:
 
 
 def _value_constraints(schema: Mapping[str, Any]) -> Iterator[Constraint]:
+    """Yield the constraints on a value's type, content and size. None of them has subschemas."""
     if "type" in schema:
         declared = schema["type"]
         types = frozenset([declared] if isinstance(declared, str) else declared)

@@ -60,7 +60,9 @@ class _Proof:
         self._is_timed_out = is_timed_out
         self._steps = 0
         self._assumed: dict[Hashable, None] = {}
+        """The claims that are proved or being proved, as an ordered set, so that the latest can be withdrawn."""
         self._refuted: dict[Hashable, str] = {}
+        """The problem of each claim that has failed."""
 
     def _step(self) -> None:
         self._steps += 1
@@ -100,6 +102,7 @@ class _Proof:
             yield "a constraint differs"
 
     def _follows(self, goal: Constraint, premises: Premises) -> str | None:
+        """Prove that every value that satisfies the premises satisfies the goal."""
         self._step()
         types = _types(premises)
         if types.isdisjoint(_APPLIES_TO.get(goal.keyword, TYPES)):
@@ -158,6 +161,7 @@ class _Proof:
         return self.accepts(NOTHING, _with(premises, node)) is None
 
     def _apply_rule(self, goal: Constraint, premises: Premises, types: frozenset[str]) -> str | None:
+        """Prove the goal by the rule for its keyword, without splitting into cases. `types` are those possible."""
         match goal.keyword:
             case "type":
                 rejected = " or ".join(sorted(types - goal.value))
@@ -211,9 +215,11 @@ class _Proof:
         return self.accepts(outer, _flatten([inner])) is None
 
     def _is_wider_conditional(self, goal: Constraint, premise: Constraint) -> bool:
+        """Return whether the goal's `if` equals the premise's, and its `then` and `else` accept at least as much."""
         return self._is_subset(goal.nodes[0], premise.nodes[0]) and all(map(self._is_subset, premise.nodes, goal.nodes))
 
     def _is_wider_count(self, goal: Constraint, premise: Constraint) -> bool:
+        """Return whether a `contains` goal follows from a `contains` premise."""
         minimum, maximum = goal.value
         (node,) = goal.nodes
         (written,) = premise.nodes
@@ -240,6 +246,7 @@ class _Proof:
         return f"{deepest} (no branch of {goal.keyword} accepts it)"
 
     def _property_problems(self, goal: Constraint, premises: Premises) -> Iterator[str | None]:
+        """Yield the outcomes of the proofs that a `properties` goal needs: for names, patterns and the rest."""
         written = _having(premises, "properties")
         for name in sorted({name for constraint in (goal, *written) for name in constraint.value[0]}):
             self._step()
@@ -260,6 +267,7 @@ class _Proof:
                 yield _at(path, problems[0])
 
     def _item_problems(self, goal: Constraint, premises: Premises) -> Iterator[str | None]:
+        """Yield the outcome of the proof for each array position of an `items` goal that the premises allow."""
         written = _having(premises, "items")
         constraints = (goal, *written)
         count = max(len(constraint.nodes) for constraint in constraints)

@@ -68,6 +68,7 @@ def _common_fields(reader: Any, writer: Any) -> list[tuple[Any, Any]]:
 
 
 def _compare_messages(reader: Any, writer: Any) -> Iterator[str]:
+    """Yield the differences between two message descriptors. `difference` compares the types of their fields."""
     fields = reader.fields_by_number
     written = writer.fields_by_number
     for field in reader.fields:
@@ -83,8 +84,10 @@ def _compare_messages(reader: Any, writer: Any) -> Iterator[str]:
 
 
 def _compare_fields(reader: Any, writer: Any) -> str | None:
+    """Explain why a field cannot read the writer's field with the same number, or return None."""
     kind, encoding = _TYPES[reader.type]
     written, written_encoding = _TYPES[writer.type]
+    # The entries of two maps are messages, which `difference` compares later.
     if is_map(reader) and is_map(writer):
         return None
     if is_map(reader) or is_map(writer):
@@ -99,6 +102,7 @@ def _compare_fields(reader: Any, writer: Any) -> str | None:
 
 
 def _compare_oneofs(reader: Any, writer: Any) -> Iterator[str]:
+    """Yield each oneof that merges independent fields, and each that the reader keeps without all its fields."""
     fields = reader.fields_by_number
     written = writer.fields_by_number
     for oneof in reader.oneofs:

@@ -154,6 +154,10 @@ def difference(
 
 
 def _parse(fields: Fields, dependencies: Dependencies, *, is_strict: bool = False) -> Any:
+    """Return a schema in the form that its type's `difference` takes. Raises `ApiError`.
+
+    `is_strict` adds the checks that only a new schema must pass.
+    """
     kind = fields.get("schemaType", AVRO)
     for name, dependency in dependencies:
         dependency_kind = dependency.get("schemaType", AVRO)
@@ -170,6 +174,7 @@ def _parse(fields: Fields, dependencies: Dependencies, *, is_strict: bool = Fals
 
 @lru_cache(maxsize=64)
 def _parse_texts(kind: str, text: str, referenced: tuple[tuple[str, str], ...], is_strict: bool) -> Any:
+    """Parse an Avro or JSON schema. `referenced` has the name and text of each dependency, hashable for the cache."""
     if kind == AVRO:
         distinct_texts = dict.fromkeys(referenced_text for _, referenced_text in referenced)
         parsed = avro.parse(document(text), map(document, distinct_texts))

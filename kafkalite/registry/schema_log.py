@@ -67,6 +67,7 @@ class SchemaLog:
         raise KafkaTimeoutError(f"other processes changed {TOPIC} {MAX_ATTEMPTS} times meanwhile: try again")
 
     def _catch_up(self) -> None:
+        """Apply the records that were appended since the last call. The caller holds `_read_lock`."""
         try:
             ends = self._topic.end_offsets()
         except UnknownTopicError:  # it was deleted

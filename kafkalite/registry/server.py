@@ -128,6 +128,7 @@ class _Handler(Handler):
         return _error(error.status, error.status, error)
 
     def _dispatch(self, client: ClientIdentity, body: bytes) -> Any:
+        """Authorize a request, run its handler against the current state, and return the response's content."""
         self._authorize(client, "READ")
         address = urlsplit(self.path)
         handler, path = route(self.command, address.path)

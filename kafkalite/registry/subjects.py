@@ -36,6 +36,7 @@ class Version(NamedTuple):
     schema_id: int
     fields: Fields
     identity: str
+    """The canonical text of the schema, which equal schemas share."""
     is_deleted: bool
     key: bytes
     guid: str
@@ -61,6 +62,7 @@ class RegistryState:
         self._versions: dict[str, dict[int, Version]] = {}
         self._last_id = 0
         self._compiled_identities: dict[str, str] = {}
+        """For Protobuf schemas that were stored as text only: the identity once compiled, by the stored identity."""
 
     def apply(self, key: bytes | None, value: bytes | None) -> None:
         """Apply a record. Malformed records are skipped with a warning."""
@@ -74,6 +76,7 @@ class RegistryState:
             )
 
     def _apply(self, kind: str, key: Any, raw_key: bytes, value: Any) -> None:
+        """Apply a record whose `key` and `value` are parsed JSON. `kind` is its `keytype`; unknown ones are ignored."""
         subject: Any = key.get("subject")
         is_valid = isinstance(subject, str) or (subject is None and kind not in ("SCHEMA", "DELETE_SUBJECT"))
         if not is_valid:
@@ -141,6 +144,7 @@ class RegistryState:
         return [(reference.name, dependency) for reference, dependency in collected.items()]
 
     def _collect(self, fields: Fields, collected: dict[schema.Reference, Fields], depth: int) -> None:
+        """Add the schemas that a schema uses, directly or not, to `collected`, each after its own dependencies."""
         if depth > schema.MAX_DEPTH:
             schema.reject(f"its references are nested more than {schema.MAX_DEPTH} levels deep")
         for reference in schema.references(fields):
@@ -192,6 +196,7 @@ def _apply_setting(settings: dict[str | None, str], subject: str | None, value: 
 
 
 def _version(subject: str, key: bytes, value: Any) -> Version:
+    """Convert the value of a SCHEMA record, which Confluent's registry may have written. Raises if it is malformed."""
     Registered.check(value)
     fields = {name: value[name] for name in (*schema.FIELDS, schema.DESCRIPTOR) if value.get(name)}
     schema.references(fields)  # raises if they are malformed

@@ -12,6 +12,8 @@ These are merged into the groups' state, and the second statement computes the r
 
 The state holds each value as text, so it stays valid when a column widens. Sums are added as exact decimals.
 Subtracting a row of a table therefore leaves no rounding error behind, however large its value was.
+
+A *chunk* is the records that the query processes at once. A *table* is a compacted topic.
 """
 
 import json
@@ -86,6 +88,7 @@ class Aggregation:
         inputs = [self._source["from_table"], self._source["where_clause"], self._groups, self._partials]
         self.signature = [normalized(inputs, "try_cast"), plan.window, plan.select.is_final]
         self._types = [str(kind) for kind in database.sql(self._partial_select([])).types]
+        """The SQL type of each grouping expression and partial aggregate, in the order of `Texts`."""
         self.width = len(self._groups)
         """The number of grouping expressions. It is also the index of a group's row count in its `Texts`."""
         if any("INTERVAL" in kind for kind in self._types[: self.width]):  # equal intervals may have different text
@@ -153,6 +156,7 @@ class Aggregation:
         return replace(tree, change)
 
     def _partial_select(self, extra_items: Sequence[str]) -> str:
+        """Return the SELECT of a chunk's groups and partial aggregates, as the columns `#0`, `#1` and so on."""
         items = [part | {"alias": f"#{index}"} for index, part in enumerate([*self._groups, *self._partials])]
         items += [expression(self._database, text) for text in extra_items]
         grouped = {"group_expressions": [], "group_sets": [], "aggregate_handling": "FORCE_AGGREGATES"}
@@ -190,6 +194,7 @@ class Aggregation:
         return f"SELECT {key}, [{', '.join(texts)}]{positions} FROM {partial}"
 
     def _typed(self, column: str, index: int) -> str:
+        """Return the SQL that casts an item of `column`, which holds `Texts`, back to its type."""
         if self._types[index] == NULL_TYPE:
             return "NULL"
         return f"{column}[{index + 1}]::{self._types[index]}"

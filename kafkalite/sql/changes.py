@@ -40,6 +40,7 @@ class StreamingQuery:
         return islice(self._changes(), self._limit)
 
     def _changes(self) -> Iterator[RowChange]:
+        """Yield changes forever. Warn once of values that fit no column, and once of late records."""
         pipeline = self._pipeline
         has_warned_of_late = False
         pipeline.start({}, {})
@@ -53,6 +54,7 @@ class StreamingQuery:
                     has_warned_of_late = True
                     self._warn("records that arrive after their window has closed are left out: see GRACE PERIOD")
                 yield from step.changes
+            # The state tracks its changes so that a persistent query can store them. This one stores nothing.
             pipeline.state.discard_changes()
 
     def _warn(self, message: str) -> None:

@@ -6,6 +6,9 @@ DuckDB would run these queries, with a result that the user does not expect:
     SELECT max(amount) …         if `amount` has numbers and strings, and is therefore text: '9' > '10'
     SELECT max(item->>'price') … if `price` is a decimal
     SELECT max(item.count) …    if `item` is JSON and not a struct, so that its parts are text with quotes
+
+A topic's `Layout` maps the *fields* of its values to columns. The *metadata columns*, such as `_offset`, are those that
+every topic has. `fold` makes names equal that SQL does not tell apart.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -182,6 +185,7 @@ class _Value(NamedTuple):
 
 
 def _topic_columns(layout: Layout) -> Iterator[_Value]:
+    """Yield what is known about each column of a topic, including the metadata columns."""
     fields: dict[str, list[str]] = {}
     for field in layout.columns:
         fields.setdefault(fold(field), []).append(field)
@@ -204,6 +208,7 @@ def _topic_columns(layout: Layout) -> Iterator[_Value]:
 
 
 def _ambiguity(layout: Layout, name: str, fields: Sequence[str]) -> str:
+    """Return the error message for a column name that matches several fields, or a field and a metadata column."""
     meanings = [f"the field {field!r}" for field in fields]
     remedy = "Read a field as " + " or ".join(f"_value->>'{field}'" for field in fields)
     if name in METADATA_COLUMNS:
@@ -399,6 +404,7 @@ def _unambiguous(value: _Value) -> _Value:
 
 
 def _renamed(values: list[_Value], names: Sequence[str]) -> list[_Value]:
+    """Apply a list of column aliases, as in `t(a, b)`. It may be shorter than the list of columns."""
     renamed = [value._replace(name=fold(name), ambiguity=None) for value, name in zip(values, names, strict=False)]
     return renamed + values[len(renamed) :]
 

@@ -1,4 +1,9 @@
-"""CREATE, INSERT INTO, DROP and SHOW QUERIES: the statements that read or change the `catalog`."""
+"""CREATE, INSERT INTO, DROP and SHOW QUERIES: the statements that read or change the `catalog`.
+
+A *persistent query* is stored in the catalog as a `Definition`, and a *runner* executes it. Its `sources[0]` is the
+topic that it follows, and the other sources are joined tables. A `QueryClaim` takes a query over, and fences whoever
+held it before.
+"""
 
 import re
 import secrets
@@ -178,6 +183,7 @@ class Creation:
         return _despite_runners(self._execute)
 
     def _execute(self) -> str:
+        """Make one attempt at `execute`. Raises `ProducerFencedError` if the claim is lost."""
         store = self._store
         name = self.definition.name
         store.producer().close()  # raises if the store is read-only
@@ -234,6 +240,7 @@ class Creation:
         return None
 
     def _is_same(self, old: Definition, *ignored: str) -> bool:
+        """Return whether a stored query is this one, apart from its options and the `ignored` keys of the tree."""
         new = self.definition
         if (old.kind, old.target, old.sources) != (new.kind, new.target, new.sources):
             return False
@@ -301,6 +308,10 @@ class Creation:
         return None
 
     def _create_topics(self, definition: Definition, formats: Mapping[str, str]) -> RawTopic:
+        """Create the dead letter topic and the target if they are missing, and return the target.
+
+        `formats` has `key_format` and `value_format` if the query copies those parts of the source's records.
+        """
         source = self._plan.source.raw
         size = source.settings["max_message_bytes"]
         settings = {"partitions": source.partition_count, "max_message_bytes": size, **formats, **self._settings}
@@ -382,6 +393,7 @@ def _policy(settings: Mapping[str, Any], *, is_table: bool, is_windowed: bool = 
 
 
 def _check_no_cycle(new: Definition, others: Sequence[Definition]) -> None:
+    """Raise `ConfigError` if a query's output would reach its source, or its dead letters its target."""
     if new.dead_letter == new.target:
         raise ConfigError(f"dead_letter={new.dead_letter!r} is the query's target: use a different topic")
 
@@ -514,6 +526,7 @@ def _check_no_readers(topic: str, queries: Sequence[Definition]) -> None:
 
 
 def _drop_query(store: Store, name: str) -> bool:
+    """Remove a query with its offsets and its state. Return whether it existed."""
     with QueryClaim(store, name) as claim:
         definition = Catalog(store).queries.get(name.lower())
         if definition is None:

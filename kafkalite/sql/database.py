@@ -72,6 +72,7 @@ class Interruptible:
         return None
 
     def _result(self, thread: ThreadPoolExecutor, call: Callable[[], T]) -> T:
+        """Run the call in the thread. If waiting raises, as on Ctrl-C, interrupt DuckDB until the call has ended."""
         running = thread.submit(call)
         try:
             while not running.done():  # Polars installs a signal handler after which Ctrl-C cannot interrupt a wait

@@ -80,6 +80,7 @@ class RowOutput:
 
     def __init__(self) -> None:
         self._width = 0
+        """The number of identifying columns at the end of each row, which the caller does not get."""
 
     def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], _: Aggregation | None) -> str:
         """See `Output`."""
@@ -126,6 +127,7 @@ class RecordOutput:
         self._copied: set[str] = set()
         """The parts that are those of the source record."""
         self._header_bytes: Callable[[str], bytes] = str.encode
+        """Encodes a header value that the query returns as text."""
 
     def bind(self, database: duckdb.DuckDBPyConnection, node: Node, ids: list[Node], groups: Aggregation | None) -> str:
         """See `Output`. Raises `QueryError` or `UnsupportedError` if the columns do not make a record."""
@@ -327,6 +329,7 @@ class RecordOutput:
     def _check_limits(
         self, keys: Sequence[bytes | None], values: Sequence[bytes | None], headers: Sequence[Any]
     ) -> None:
+        """Raise `QueryError` if the target would refuse one of these records for a missing key or its size."""
         if self._needs_key and None in keys:
             raise QueryError("_key is null, but the target is compacted")
 

@@ -2,6 +2,9 @@
 
 Each chunk is one transaction, which commits the results, the dead letters, the changed state and the offsets. A query
 that was killed therefore continues where it stopped. A chunk with many dead letters takes several transactions.
+
+The state is stored in the query's *state topic*, together with a `Checkpoint`: the positions, column types and counts
+that belong to it. A definition's *revision* increases when CREATE OR REPLACE changes the query.
 """
 
 from collections import Counter
@@ -139,7 +142,9 @@ class Run:
         self._handles = handles
         self.counts: Counter[str] = Counter()
         self._claim = QueryClaim(store, definition.name)
+        """Makes this run's transactions. It fences earlier runs, and a later claim fences it."""
         self._checkpoint: Checkpoint | None = None
+        """The checkpoint that was last loaded or committed."""
         self._state: RawTopic | None = None
 
     def __enter__(self) -> Self:
@@ -174,6 +179,7 @@ class Run:
         return self._pipeline.lag
 
     def _start(self) -> None:
+        """Restore the query from its state topic and its group's offsets, and commit what is due before reading."""
         store = self._store
         definition = self._definition
         current = Catalog(store)
@@ -216,6 +222,7 @@ class Run:
             was_moved = positions != checkpoint.positions
             pipeline.event_time.stream_times_ms = {} if was_moved else checkpoint.stream_times_ms
 
+        # The target may still have the rows of an earlier query. Delete them on the first run.
         if definition.clears_target and not checkpoint.positions:
             keys = list(catalog.read_latest(store, definition.target))
             self._process([PipelineStep(self._compiled.output.retractions(keys, _no_identities))])
@@ -324,6 +331,7 @@ class Run:
         return self._commit(records, letters, counts)
 
     def _warn_once(self, count: str, pending: Counter[str], message: str) -> None:
+        """Log a message, unless this run has already counted such a record, in a commit or in `pending`."""
         if not self.counts[count] and not pending[count]:
             log.warning(
                 "the query %r %s (SHOW QUERIES counts further ones as %r)", self._definition.name, message, count

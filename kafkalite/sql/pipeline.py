@@ -120,7 +120,9 @@ class Pipeline:
         self._tombstone_query = ""
         """The SQL that selects the tombstones to copy. It is empty if none are copied."""
         self._has_warned = False
+        """Whether a timestamp far in the future was logged."""
         self._has_results = False
+        """Whether this run or an earlier one has processed records."""
         self._interruptible(self._prepare)
 
     @property
@@ -231,6 +233,7 @@ class Pipeline:
         metadata = [path for name in METADATA_COLUMNS for path in ([name], [alias, name])]
 
         def without_fields(condition: Node) -> Node | None:
+            """Replace a condition that uses fields with NULL, for unknown. AND, OR and NOT are kept."""
             if condition["type"] in ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT"):
                 return None
             columns = [part for part in walk(condition) if part["class"] in ("COLUMN_REF", "STAR")]
@@ -259,6 +262,7 @@ class Pipeline:
         return node | {"select_list": items}
 
     def _register(self, table: pa.Table, times_ms: list[int]) -> None:
+        """Make these rows the source's content for the next SELECT. `times_ms` are their event times."""
         if self.event_time is not None:
             table = table.append_column(TIME_COLUMN, pa.array(times_ms, pa.int64()))
         self._source.register(table)
@@ -364,6 +368,7 @@ class Pipeline:
             )
 
     def _update_inputs(self, chunk: Chunk) -> None:
+        """Prepare for a chunk: infer a provisional source's columns, and catch up with the joined tables."""
         if self._source.is_provisional and (chunk.without_tombstones().partitions or not self._query):
             self._source.reset()
             self._prepare()
@@ -407,6 +412,10 @@ class Pipeline:
             yield from self._bisect_failures(items[len(items) // 2 :], attempt)
 
     def _try_records(self, whole: Chunk, indexes: Sequence[int]) -> PipelineStep:
+        """Process these records of a chunk, and return a failure as the step's `error`.
+
+        The error names the first record. That is the one that failed once `_bisect_failures` has narrowed it down.
+        """
         chunk = whole if len(indexes) == len(whole.partitions) else whole.pick(indexes)
         types = self._source.layout.types()
         version = self._source.layout.version
@@ -538,6 +547,7 @@ class Pipeline:
         return changes
 
     def _key_columns(self) -> Collection[str]:
+        """Return the names under which the result may have the source's key."""
         items = self._plan.node["select_list"]
         return {"_key", *(item["alias"] for item in items if item.get("column_names", [""])[-1].lower() == "_key")}
 
@@ -597,6 +607,7 @@ class Pipeline:
         return changes
 
     def _index_window(self, group_id: bytes, texts: Sequence[Any]) -> None:
+        """Add a group to its open window, whose start is the last grouping expression."""
         assert self.aggregation is not None
         self._windows.setdefault(int(texts[self.aggregation.width - 1]), []).append(group_id)
 

@@ -2,6 +2,9 @@
 
 The rule: applying the changes that a query has emitted gives the result of the plain query over the records that it has
 read. Whatever cannot keep that rule is refused here, before a record is read.
+
+The *source* is the topic that the query follows. A compacted topic is a *table*, and any other a *stream*. Syntax trees
+are DuckDB's: see `syntax`.
 """
 
 import re
@@ -183,6 +186,7 @@ class Plan:
         """The names, in lowercase, whose numeric type matters: those that become text, for example."""
 
         def names(tree: Any, *, matters: bool) -> Iterator[str]:
+            """Yield the names whose type matters. `matters` says whether it does in the enclosing expression."""
             if isinstance(tree, dict):
                 if tree.get("class") == "CAST":
                     matters = type_name(tree["type_expr"].get("type_name", "")) in ("VARCHAR", "JSON")
@@ -263,6 +267,7 @@ class Plan:
                 )
 
     def _unsupported_source(self, source: Node) -> Iterator[tuple[str, str]]:
+        """Yield each part of FROM that is not a topic or a plain inner or left join, with an alternative."""
         if source["type"] == "EMPTY":
             yield "SELECT without FROM", "name the topic to follow"
         elif source["type"] == "BASE_TABLE":
@@ -313,6 +318,7 @@ class Plan:
                 yield from self._unsupported_aggregate(part)
 
     def _unsupported_aggregate(self, part: Node) -> Iterator[tuple[str, str]]:
+        """Yield an aggregate call with an alternative, if it cannot be updated incrementally."""
         name = part["function_name"]
         is_mergeable = (
             name in (*ADDITIVE, *EXTREMES) and not part["order_bys"]["orders"] and len(part["arguments"]) <= 1

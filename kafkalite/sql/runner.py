@@ -80,6 +80,7 @@ class QueryRunner:
         self._is_stopped = True
 
     def _catch_up(self) -> None:
+        """Run the queries one after the other, each until it has no lag. Then raise the first error."""
         errors = []
         for definition in _in_order(list(Catalog(self._store).queries.values())):
             try:
@@ -99,6 +100,7 @@ class QueryRunner:
             self._serve(raises=False)
 
     def _serve(self, *, raises: bool) -> None:
+        """Keep a worker for each query until `stop` is called. With `raises`, raise once all of them have failed."""
         workers: dict[str, _Worker] = {}
         version: object = None
         outage = Outage("reading the list of queries", log.name)
@@ -150,10 +152,12 @@ class _Worker:
         self.stopping = threading.Event()
         self._failures = 0
         self._outage = Outage(f"the query {definition.name!r}", log.name)
+        """Logs the failures, and the recovery."""
         self.thread = threading.Thread(target=self._work, name=f"kafkalite-sql-{definition.name}", daemon=True)
         self.thread.start()
 
     def _work(self) -> None:
+        """Run the query until it is stopped. A first failure is tried again at once, and is not reported."""
         while not self.stopping.is_set():
             try:
                 try:
@@ -172,11 +176,13 @@ class _Worker:
                 self._failures += 1
 
     def _run(self) -> None:
+        """Take the query over, and process records until it is stopped or raises."""
         with Run(self._store, self.definition, self._handles) as run:
             if not self._failures:
                 log.info("running the query %r", self.definition.name)
             while not self.stopping.is_set():
                 run.step()
+                # Starting does not show that the query has recovered: it may fail at the same record again.
                 if run.counts["read"] or not run.lag:
                     self._failures = 0
                     self.error = None

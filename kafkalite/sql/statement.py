@@ -168,6 +168,7 @@ class _Parser:
         return self._words[index : index + len(expected)] == expected
 
     def _offset(self, index: int) -> int:
+        """Return the byte offset of the token at an index, or the end of the statement after the last one."""
         if index < len(self._tokens):
             return self._tokens[index].start
         return len(self._data)
@@ -213,6 +214,7 @@ class _Parser:
         return None
 
     def _value(self, what: str) -> str:
+        """Consume a word, a number or a quoted token, and return its content. `what` is for the syntax error."""
         text = self._tokens[self._next].text if self._next < len(self._tokens) else ""
         if not (text[:1] in ("'", '"', "_") or text[:1].isalnum()):
             raise self._syntax_error(what)
@@ -226,10 +228,12 @@ class _Parser:
         return name
 
     def _options(self) -> dict[str, str]:
+        """Parse `WITH (name = value, …)` if it comes next. A name such as `retention.ms` becomes `retention_ms`."""
         options: dict[str, str] = {}
         if self.accept("WITH ("):
             while True:
                 name = self._value("the name of an option").lower().replace(".", "_")
+                # The sign of a negative number is a token of its own, or part of the operator's token.
                 operator = self._expect("= -", "=-", "=")
                 sign = "" if operator == "=" else "-"
                 options[name] = sign + self._value(f"a value for {name}")
@@ -330,6 +334,7 @@ class _Parser:
         return int(text)
 
     def _window(self, *, is_final: bool) -> Window:
+        """Parse what follows WINDOW. The default grace period is a day, or zero with EMIT FINAL."""
         kind = self._expect("TUMBLING", "HOPPING", "SESSION")
         if kind == "SESSION":
             raise UnsupportedError(f"session windows are not supported: {OTHER_SYSTEMS}")

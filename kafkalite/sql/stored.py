@@ -21,6 +21,7 @@ class StoredRecords:
         self._topic = topic
         self._ranges = offset_ranges(topic.raw)
         self._state: list[Chunk] | None = None
+        """The last record of each key of a compacted topic, once a scan has cached them."""
 
     def __call__(self, condition: Condition | None = None, *, repeatable: bool = False) -> Iterator[Chunk]:
         """Read the records that may satisfy a condition. With `repeatable`, later calls return the same records."""
@@ -43,6 +44,7 @@ class StoredRecords:
             yield from map(Chunk.without_tombstones, from_batches(batches))
 
     def _read_table(self, key: bytes | None, *, repeatable: bool) -> Iterator[Chunk]:
+        """Read the last record of each key. If `key` is given, the others may be left out."""
         topic = self._topic
         if key is not None and self._state is None and not repeatable:
             records = (topic.raw.get(key, partition=number) for number in self._ranges)
@@ -95,6 +97,8 @@ def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> di
 
 
 def _prune_offsets(partition: int, offsets: range, condition: Condition) -> range:
+    """Remove the offsets at both ends of a range that the condition excludes, whatever their timestamps."""
+
     def may_hold(start: int, end: int) -> bool:
         return condition.may_hold(partition, start, end, EARLIEST_MS, LATEST_MS)
 

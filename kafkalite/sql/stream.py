@@ -38,6 +38,7 @@ class TopicStream:
         self.may_have_missed_tombstone = False
         self._tombstone_seconds: float = topic.raw.settings["delete_retention_ms"] / 1000
         self._caught_up_at: float | None = None
+        """When `lags` last found no unread record."""
         self._follower: ChunkFollower | None = None
         self._held: defaultdict[int, deque[Any]] = defaultdict(deque)
         """The records that `poll_merged` has read ahead, by partition: each a partition and a row of `Columns`."""
@@ -60,6 +61,7 @@ class TopicStream:
         self._held.clear()
 
     def _check(self, partition: int, available: range, offset: int) -> None:
+        """Raise `OffsetOutOfRangeError` if the query cannot continue at an offset."""
         where = f"topic {self._topic.name!r}, partition {partition}"
         if offset < available.start:
             raise OffsetOutOfRangeError(
@@ -69,6 +71,7 @@ class TopicStream:
         if offset <= available.stop:
             return
 
+        # `available` ends at the last stable offset. An offset up to the high watermark is valid too.
         end = self._raw.end_offsets(isolation_level="read_uncommitted")[partition]
         if offset > end:
             raise OffsetOutOfRangeError(
@@ -137,6 +140,7 @@ class TopicStream:
             self._move(partition, offset + 1, counts.get(partition, 0))
 
     def _move(self, partition: int, offset: int, records: int) -> None:
+        """Set a position. If it passes more offsets than `records`, the others may have been compacted away."""
         if self._topic.is_compacted and offset - self.positions[partition] > records:
             since = self._caught_up_at
             self.may_have_missed_tombstone |= since is None or time.time() - since >= self._tombstone_seconds

@@ -89,6 +89,7 @@ def qualified(tree: Any, tables: Mapping[str, Iterable[str]]) -> Any:
     known = {table.lower(): {name.lower(): name for name in names} for table, names in tables.items()}
 
     def change(part: Node) -> Node | None:
+        """Rewrite a column as `table.column`, unless no table or several tables have it."""
         if part["class"] == "LAMBDA":  # its parameters look like columns
             return part
         if part["class"] != "COLUMN_REF":

@@ -385,6 +385,8 @@ class Allocator:
                 self._replace_spare(segment.FIRST_SIZE, size, Priority.APPEND)
 
     def _replace_spare(self, min_size: int, max_size: int, priority: Priority) -> None:
+        """Prepare the spare again with a size in this range. It is withdrawn first, so that no commit rolls into it."""
+
         def replace() -> None:
             number = self._next_segment_number()
             is_still_next = self.announce(number, 0)

@@ -282,6 +282,8 @@ def _overdue_bytes(
     totals = ledger.totals(transaction, log_id)
 
     def size_older_than(time_ms: int, offset: int) -> int:
+        """Estimate the bytes of the batches from `offset` up to the first one that has reached `time_ms`."""
+
         def is_recent(candidate: int) -> bool:
             # A row has the maximum timestamp of its log so far, so the rows are sorted by it.
             row = index.batch_at(transaction, log_id, candidate)

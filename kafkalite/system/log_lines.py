@@ -95,6 +95,7 @@ class _JsonStream(io.TextIOBase):
         return True
 
     def write(self, text: str) -> int:
+        """Log the complete lines of the text. The rest waits for its line break, up to `MAX_PENDING` characters."""
         lines = getattr(self._pending, "text", "") + text
         if len(lines) < MAX_PENDING:
             lines, _, unfinished_line = lines.rpartition("\n")

@@ -185,6 +185,7 @@ def _read_all() -> dict[str, tuple[dict[str, list[str]], int | None]]:
 
 
 def _states_from_proc(processes: Collection[_Process]) -> set[str]:
+    """Return the state letters of all threads of these processes, such as "R" for running and "T" for stopped."""
     states = set()
     for process in processes:
         assert process.directory is not None

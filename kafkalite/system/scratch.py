@@ -63,6 +63,7 @@ def remove_abandoned(parent: Path) -> None:
 
 @contextlib.contextmanager
 def _directory_in(parent: Path) -> Iterator[Path]:
+    """Create a scratch directory in `parent`, and keep it locked during the block."""
     remove_abandoned(parent)
     while True:
         path = parent / f"{_PREFIX}{disk.random_bytes(8).hex()}"

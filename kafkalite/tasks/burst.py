@@ -1,4 +1,7 @@
-"""A burst ends when each task is finished, is scheduled for later, or has been blocked again in this pool."""
+"""A burst ends when each task is finished, is scheduled for later, or has been blocked again in this pool.
+
+A task is *blocked* if a worker has found that it cannot run for now, for example because its code is missing.
+"""
 
 from typing import Final
 
@@ -39,6 +42,7 @@ class Burst:
         return task is not None and self._is_awaited(task.state)
 
     def _scan(self) -> bool:
+        """Read all unfinished tasks of the pool's queues, and return whether the burst is over."""
         topic_names = set(self._subscription.current_names())
         remaining = [
             state
@@ -55,11 +59,13 @@ class Burst:
         return is_over
 
     def _is_awaited(self, state: TaskState) -> bool:
+        """Return whether the burst must continue for this task."""
         if state.status != "READY":
             return not state.is_finished
         if unique_keys.awaited_task(self._tasks.topics, state) is not None:
             return False  # If the other task can run, it is awaited itself.
         if state.blocked_at is not None:
+            # These are the times of its last and its first block. It gets a second try, and one by this pool.
             was_blocked_once = state.blocked_at == state.blocked_since
             return was_blocked_once or state.blocked_at < self._began
         return state.retry_at is not None or seconds_until_due(state) <= 0

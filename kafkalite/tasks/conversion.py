@@ -84,6 +84,7 @@ def codec_of(hint: Any, *, is_strict: bool) -> Codec:
 
 
 def _topic_codec(hint: Any, is_strict: bool) -> Codec:
+    """Return the JSON codec that a topic would use for a type. Raises `TypeError` if that is not supported."""
     codec = make_codec(hint, True, False)
     for member in members(hint):
         if not needs_pydantic(member):
@@ -122,6 +123,7 @@ def _refuse_unknown_classes(node: Any, visited_ids: set[int]) -> None:
 
 
 def _with_lists(value: Any) -> Any:
+    """Return a value with its tuples replaced by lists, as JSON without a type would read it back."""
     if type(value) is dict:
         return {key: _with_lists(item) for key, item in value.items()}
     if type(value) in (tuple, list):
@@ -167,6 +169,7 @@ def _path_codec(cls: Any) -> Codec:
 
     def decode(data: bytes) -> Any:
         if data.startswith(_PATH_PREFIX):
+            # A union has written this path, as an object around the string.
             data = data[len(_PATH_PREFIX) : -1]
         return path_of(cls, msgspec.json.decode(data, type=str))
 
@@ -239,6 +242,7 @@ def _dataclass_codec(cls: Any, is_strict: bool) -> Codec:
 
 
 def _union_codec(hints: list[Any]) -> Codec:
+    """Create a codec that writes a value as the first member of a union from which it is read back equal."""
     # Only a strict codec tells whether a value belongs to its member.
     path_codecs = [codec_of(hint, is_strict=True) for hint in hints if is_path(class_of(hint))]
     other_codecs = [codec_of(hint, is_strict=True) for hint in hints if not is_path(class_of(hint))]

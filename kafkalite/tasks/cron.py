@@ -280,7 +280,9 @@ class Scheduler:
 
         self._last_tick = now()
         self._advance_at = dict.fromkeys(schedules, self._last_tick)
+        """When to advance each schedule next."""
         self._started: set[Schedule] = set()
+        """The schedules that this pool has advanced at least once."""
         self._has_checked_roster = False
 
     def run_until(self, stopped: threading.Event) -> None:
@@ -320,6 +322,7 @@ class Scheduler:
             self._started.add(schedule)
 
     def _check_roster(self) -> None:
+        """Undo the removal of this pool's schedules from the roster, and mark those that it lacks as absent."""
         roster = self._task_store.topics.entry(ROSTER_KEY, set[RosterEntry]) or set()
 
         for schedule in self._started:

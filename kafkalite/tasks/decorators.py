@@ -42,6 +42,7 @@ def supplied_arguments(function: Any) -> Supplied | None:
 
 
 def _supplied_by_wrapper(wrapper: Any) -> Supplied | None:
+    """Return what one wrapper adds to its caller's arguments, judging by its source, or None if it is opaque."""
     try:
         source = textwrap.dedent(inspect.getsource(wrapper.__code__))
         nodes = list(ast.walk(ast.parse(source)))
@@ -66,6 +67,7 @@ def _supplied_by_wrapper(wrapper: Any) -> Supplied | None:
 
 
 def _supplied_by_call(call: ast.Call, args_name: str, kwargs_name: str) -> Supplied | None:
+    """Return what a call passes besides `*args` and `**kwargs`, or None if it does not have the usual form."""
     arguments = [ast.unparse(argument) for argument in (*call.args, *call.keywords)]
     unpacked = [argument for argument in arguments if argument.startswith("*")]
     if unpacked != [f"*{args_name}", f"**{kwargs_name}"] or not isinstance(call.args[-1], ast.Starred):

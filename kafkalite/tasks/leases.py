@@ -117,6 +117,7 @@ class LeaseObserver:
         self._observations = observations
 
     def _observe(self, task: Unfinished, key: LeaseKey, previous: _Observation | None) -> _Observation:
+        """Compare a lease with the previous check, and end it if it has not changed for `TAKEOVER_SECONDS`."""
         topics = self._tasks.topics
         renewed_at = topics.entry(key, str)
         version = (task.offset, renewed_at)
@@ -126,6 +127,7 @@ class LeaseObserver:
         unchanged_seconds = previous.unchanged_seconds + OBSERVE_SECONDS
         with self._tasks.brief_transaction() as tx:
             if unchanged_seconds < TAKEOVER_SECONDS:
+                # If this write fails, the owner could not renew either, and the error restarts the wait.
                 topics.set_entry(tx, PROBE, now())
             elif topics.entry(key, str, tx) == renewed_at:
                 self._tasks.save_in(tx, task, replace(task.state, has_lease=False))

@@ -1,6 +1,9 @@
 """What a pool's own process does for its tasks while the workers run them.
 
 Each duty has a thread of its own, because any call to the store can block for long.
+
+A *job* is a call that a worker has in flight. Its *block* is the part that runs the task's code, and can be canceled.
+The stored entry `INTERRUPTIONS` changes whenever any task is canceled or taken from its worker.
 """
 
 import threading
@@ -38,9 +41,11 @@ class Monitor:
         self._subscription = subscription
         self._names = names
         self._lost_jobs: deque[RunningJob] = deque()
+        """The jobs whose workers have died, until `_release` has recorded that."""
         self._checked_blocks: set[tuple[int, int]] = set()
         """The pid and the block id of each job that was checked since `INTERRUPTIONS` got its value."""
         self._interruptions: str | None = None
+        """The value of `INTERRUPTIONS` at the last check."""
         self._next_review = Deadline(retention.RENEWAL_PERIOD.total_seconds())
         self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
@@ -68,6 +73,8 @@ class Monitor:
                 thread.join(deadline.left())
 
     def _repeat(self, purpose: str, seconds: float, duty: Callable[[], None], *, runs_at_end: bool = False) -> None:
+        """Start a thread that calls `duty` at an interval, and with `runs_at_end` once more when the pool stops."""
+
         def perform() -> None:
             try:
                 duty()
@@ -104,6 +111,7 @@ class Monitor:
                 self._lost_jobs.popleft()
 
     def _stop_interrupted(self) -> None:
+        """Stop the jobs whose tasks were canceled or taken over. Each is read once per value of `INTERRUPTIONS`."""
         # Most tasks end too soon to be worth a lookup.
         latest_start_ms = clock.awake_ms() - 1000 * TICK_SECONDS
         jobs = {
@@ -146,6 +154,7 @@ class Monitor:
             self._tasks.save(task, replace(task.state, has_lease=False))
 
     def _maintain(self) -> None:
+        """Clean up the records by which tasks are counted. Once a `RENEWAL_PERIOD`, renew the settings and recount."""
         topics = self._tasks.topics
         counting.remove_expired_markers(topics)
         running.remove_idle_slots(topics)

@@ -165,6 +165,8 @@ def _state_in(record: Record[bytes, Any]) -> TaskState:
 
 
 def _delete_arguments(topics: TaskTopics, states: list[TaskState]) -> None:
+    """Delete the arguments of finished tasks now, and cancel the deletions that were scheduled for them."""
+    # A finished task has a `schedule_id` only if its arguments have a record of their own.
     deletions = {key_of(state.id): state.schedule_id for state in states if state.schedule_id is not None}
     if not deletions:
         return

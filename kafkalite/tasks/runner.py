@@ -112,7 +112,9 @@ class Runner:
         self._last_check_time = 0.0
         """When the last of the waiting tasks is checked again, by the monotonic clock."""
         self._records_by_id: dict[str, object] = {}
+        """The queue's record of each task that a thread is handling, by task id."""
         self._fatal_errors: tuple[type[BaseException], ...] = (Overdue,)
+        """These propagate, instead of failing the task. `Overdue` means that the worker will be killed."""
 
     def handle(self, record: ShareRecord[Any, Any]) -> None:
         """Run the task of a queue's record, unless it is finished. Raises `Defer` if it is unfinished afterward."""
@@ -141,6 +143,7 @@ class Runner:
             del self._records_by_id[task_id]
 
     def _handle(self, task_id: str, record: ShareRecord[Any, Any]) -> None:
+        """Take the next step for a task, by its stored state. Returning lets the queue drop the record."""
         task = self.tasks.unfinished(task_id)
         if task is None:
             return
@@ -208,6 +211,7 @@ class Runner:
         raise Defer(0)
 
     def _recover_from_timeout(self, task: Unfinished) -> None:
+        """Count a timeout as a failure of the task. Its pool has recorded the timeout, and killed its worker."""
         try:
             call = self._call_of(task.state)
         except BaseException:  # noqa: BLE001  (an import runs any code)
@@ -220,6 +224,7 @@ class Runner:
         self._fail(task, call, timeout)
 
     def _count_lost_worker(self, task: Unfinished) -> None:
+        """Make a task READY and raise `Defer`, or fail it if it has reached `max_lost_workers`."""
         state = replace(released(task.state), lost_workers=task.state.lost_workers + 1)
         limit = self._limits.max_lost_workers
         error = errors.WorkerLostError(
@@ -249,6 +254,7 @@ class Runner:
             self._finish_canceled(current)
 
     def _prepare_and_run(self, task: Unfinished, *, is_suspect: bool) -> None:
+        """Load a task's code, store it as RUNNING, and run it. It `is_suspect` if its record was delivered before."""
         ready_state = task.state
         if is_suspect:
             # Importing the task's code may have killed a worker. That counts only if the task is RUNNING.
@@ -277,6 +283,7 @@ class Runner:
         return self._prepare(state, arguments)
 
     def _start(self, task: Unfinished) -> Unfinished:
+        """Store a task as RUNNING in this worker, and return it with its new state."""
         time = now()
         state = replace(
             task.state,
@@ -305,6 +312,7 @@ class Runner:
                 raise Defer(0)
 
     def _run_until_stored(self, task: Unfinished, call: Call) -> None:
+        """Run a task, and again after each conflict or outdated read, until it has an outcome or is blocked."""
         rerun_count = 0
         previous_conflict = ""
 

@@ -5,6 +5,8 @@ Python permits. So a deploy may reorder parameters, or add one with a default. `
 
 A return value arrives after the work, so it is stored even if it does not match its annotation. If it cannot be
 stored, `{"$not_stored": "the reason"}` takes its place. Both are errors only for whoever reads the result.
+
+A decorator is *opaque* if its source does not show which arguments it supplies to the function (`decorators`).
 """
 
 import inspect
@@ -39,6 +41,8 @@ _VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 class _Arguments(msgspec.Struct, array_like=True):
+    """The stored form of a call: a JSON array of these fields, of which the last three are optional."""
+
     args: list[Raw]
     kwargs: dict[str, Raw]
     unset: dict[str, set[str]] = {}
@@ -71,6 +75,7 @@ class Signature:
         self._name = name
         self._namespace = getattr(inspect.unwrap(function), "__globals__", {})
         self._type_of = cache(self._resolve)
+        """Returns the `_Type` of a parameter by its name, or that of `_RETURN`."""
 
         supplied = supplied_arguments(function)
         self.is_opaque = supplied is None
@@ -84,6 +89,7 @@ class Signature:
         self._has_plain_parameters = kinds <= {Parameter.POSITIONAL_OR_KEYWORD}
 
     def _remove_context(self) -> None:
+        """Drop the first parameter, for which the worker passes the `TaskContext`."""
         try:
             self._signature.bind_partial(None)
         except TypeError:
@@ -115,6 +121,7 @@ class Signature:
         self._type_of(_RETURN)
 
     def _resolve(self, name: str) -> _Type:
+        """Create the codecs for the annotation of a parameter, or of `_RETURN`. Raises `ConfigError`."""
         fix = "use a built-in type, a dataclass or a Pydantic model, and import it at run time"
         if name == _RETURN:
             annotation = self._signature.return_annotation
@@ -125,6 +132,7 @@ class Signature:
             annotation = Any
 
         try:
+            # This evaluates only one annotation, so that another one that cannot be resolved does no harm.
             holder = SimpleNamespace(__annotations__={name: annotation})
             hint = get_type_hints(holder, self._namespace, include_extras=True)[name]
             return _Type(
@@ -190,6 +198,7 @@ class Signature:
         raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], skipped_count: int = 0) -> BoundArguments:
+        """Match arguments to parameters. An opaque decorator is assumed to supply the first `skipped_count` ones."""
         try:
             if self.is_opaque:
                 return _without(self._signature, Supplied(skipped_count)).bind_partial(*args, **kwargs)
@@ -204,8 +213,10 @@ class Signature:
         return any(self._type_of(name).has_models for name in names)
 
     def _encode_bound(self, bound: BoundArguments) -> _Arguments:
+        """Return the stored form of a call. This replaces the values in `bound` with their JSON."""
         unset = {}
         if self._has_models(bound.arguments):
+            # An iterator can be read only once, but its items are both searched for models and encoded.
             _convert(bound, self._listed_if_accepted)
             for path, model in _models(bound.arguments, ""):
                 if fields := vars(model).keys() - model.model_fields_set:

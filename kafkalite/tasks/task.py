@@ -205,6 +205,7 @@ class Task(Generic[P, R]):
         return True
 
     def _call(self, arguments: bytes) -> "Call":
+        """Decode stored arguments, and return what a `Runner` needs to run the task. This does not call it."""
         from kafkalite.tasks.call import Call  # noqa: PLC0415  (only workers need it, and their runner has imported it)
 
         self._check_return_type()

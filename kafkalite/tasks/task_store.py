@@ -9,6 +9,9 @@
 
 `save` is a compare-and-set on the task's record in `unfinished`. So only a task's current attempt can finish it, and
 not after it was canceled. A queue may deliver a record again, but without a state in `unfinished` nothing runs.
+
+A task *stands in* for a new one with the same unique key, which is then not stored. An *alias* is an entry that leads
+from the id of the new task to that of this *holder*.
 """
 
 import heapq
@@ -123,6 +126,7 @@ class TaskStore:
         return self._get(other_id or task_id)
 
     def _get(self, task_id: str) -> TaskState | None:
+        """Look up a task by its own id, first among the unfinished ones, and then among the results."""
         task = self.unfinished(task_id)
         if task is not None:
             return task.state
@@ -267,6 +271,7 @@ class TaskStore:
     def _add_unique(
         self, state: TaskState, task_id: TaskId, can_run: Callable[[TaskState], bool], tx: Transaction
     ) -> None:
+        """Enqueue a task, or point `task_id` to the holder that stands in for it. This runs when `tx` commits."""
         holder = unique_keys.claim(self.topics, tx, state, can_run)
         if holder is None:
             task_id.value = state.id
@@ -287,6 +292,7 @@ class TaskStore:
             self._write(tx, None, state, None)
 
     def _enqueue(self, tx: Transaction, previous: TaskState | None, state: TaskState) -> None:
+        """Send a READY task's state and its queue record. `previous` is its FAILED state if this is a retry."""
         key = key_of(state.id)
         if len(state.arguments) > MAX_INLINE_BYTES:
             tx.send(self.topics.arguments, bytes(state.arguments), key=key, partition=0)
@@ -342,7 +348,9 @@ class TaskStore:
         return state, delivery
 
     def _write_result(self, tx: Transaction, state: TaskState) -> None:
+        """Send a final state to the topic of its status, and schedule the deletion of separately stored arguments."""
         key = key_of(state.id)
+        # A task with `run_after` that has never started may still have its queue record in the schedule.
         if state.schedule_id is not None and state.started_at is None:
             tx.cancel(self.topics.queue_of(state), state.schedule_id, missing_ok=True)
 
@@ -380,6 +388,11 @@ class TaskStore:
         return None
 
     def _retry(self, task_id: str, tx: Transaction, *, is_rescheduled: bool) -> str | None:
+        """Do the work of `retry` in a transaction. Raises `NotScheduledError` if the deletion of the arguments is gone.
+
+        With `is_rescheduled`, that deletion is searched in the schedule, because the id in the task's state is
+        outdated.
+        """
         key = key_of(task_id)
         failed_topic = self.topics.results["FAILED"]
         if tx.get(failed_topic, key, partition=0) is None:

@@ -66,7 +66,9 @@ def acquire(topics: TaskTopics, tx: Transaction, state: TaskState) -> None:
 
 
 def _awaited_holder(holders: list[TaskState], state: TaskState) -> TaskState | None:
+    """Return another holder that is running, or that precedes this task and is not blocked."""
     holder_ids = [holder.id for holder in holders]
+    # A task that was removed from the list counts as the first, so it waits only for a running one.
     own_position = holder_ids.index(state.id) if state.id in holder_ids else 0
 
     for position, holder in enumerate(holders):

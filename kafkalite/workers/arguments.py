@@ -1,4 +1,8 @@
-"""Checks the arguments of a pool before it starts a process."""
+"""Checks the arguments of a pool before it starts a process.
+
+A *lifespan* is the user's function for the startup and the shutdown of each worker. If it yields a value, the handler
+gets that as its second argument.
+"""
 
 import ast
 import inspect
@@ -237,6 +241,7 @@ def _check_share_group(handling: Handling) -> None:
 
 
 def _check_handler(handling: Handling) -> None:
+    """Raise `ConfigError` unless workers can import the handler, and call it as `handling` says."""
     handler = handling.handler
     _check_importable("handler", handler, f"a function that takes {_input_text(handling)}")
     if _is_kind(inspect.isgeneratorfunction, handler) or _is_kind(inspect.isasyncgenfunction, handler):
@@ -285,6 +290,7 @@ def _check_input_parameter(handling: Handling, parameter: inspect.Parameter) -> 
 
 
 def _check_tx_parameter(handling: Handling, parameter: inspect.Parameter) -> None:
+    """Refuse a required `tx` in a pool without transactions, and one that is annotated with the wrong class."""
     name = _name(handling.handler)
     if not handling.is_transactional:
         if parameter.default is parameter.empty:

@@ -10,6 +10,9 @@ Its `Order` says which records may run, and keeps the positions. Only a single r
 
 The supervisor keeps the `History` of the records that have failed, so a partition can move to another worker while one
 waits for its retry. It has no history of other pools; `marks` tell of their crashes.
+
+A *mark* is metadata that is committed with an offset before its record runs, and that the next commit removes. A
+*burst* is a run with until="end". `ends` are the offsets at which it stops reading, and are None in any other run.
 """
 
 import logging
@@ -86,6 +89,7 @@ class _PartitionState:
     log_id: int
     history: PartitionHistory
     conflicts: int = 0
+    """This and the next two count the reruns since the last progress that have used no attempt, by cause."""
     error_reruns: int = 0
     refused_commits: int = 0
 
@@ -111,7 +115,9 @@ class ConsumerWork:
         """Whether `_on_release` runs before a partition moves. Otherwise the group may take idle ones at any time."""
         self._group = self._new_group()
         self._member = self._group._checked_member
+        """Returns the group's `backend.Member`, which exists only inside `joined`."""
         self.sends = self._group._sends
+        """Tracks what the handler has sent with producers. That must be stored before an offset is committed."""
         self.has_dead_letter = job.settings["dead_letter"] is not None
 
         self._full_size, self._order = self._new_order()
@@ -125,15 +131,19 @@ class ConsumerWork:
             self._transactions = Transactions(store, job.transactional_id, is_async=handling.is_async)
 
         self._epoch = -1
+        """The member's epoch at the last `_notice_rebalance`."""
         self._next_fetch = Deadline(0)
         self._next_commit = Deadline(0)
         """After a failed commit of the positions, when to try again."""
         self._states: dict[Hashable, _PartitionState] = {}
         self._taken: dict[Attempt, Taken] = {}
+        """The serialized records of each running attempt, which must be given back to the order."""
 
     def _new_group(self) -> ConsumerGroup[Any, Any]:
+        """Create this worker's own group object, which has not joined yet."""
         job = self._job
         assert isinstance(job.subscription, Subscription)
+        # A slow handler must not cost the worker its membership. The supervisor enforces the time limits instead.
         settings = job.settings | {"max_poll_interval_ms": NO_POLL_LIMIT_MS, "enable_auto_commit": self._auto_commits}
 
         callbacks = job.callbacks
@@ -256,6 +266,7 @@ class ConsumerWork:
         self._try_commit({partition: offset}, {partition: metadata})
 
     def _try_commit(self, offsets: Mapping[Any, int], metadata: Mapping[Any, str]) -> bool:
+        """Store the handler's sends, and then commit offsets. Return whether they are committed."""
         # A commit whose outcome is unknown may have stored a later offset, which this one must not undo.
         if self._group._offsets_in_doubt is not None or not self.sends.try_flush():
             return False
@@ -394,6 +405,7 @@ class ConsumerWork:
         if records is None:
             return None
 
+        # After a crash, the supervisor decides when the record may run again, and whether it must run alone.
         turn = self._link.ask(TurnRequest(state.log_id, offset)) if history.crashes else None
         if turn is not None and turn.delay:
             self._order.delay(taken, _due_ms(turn.delay))  # The record keeps its mark.
@@ -475,6 +487,7 @@ class ConsumerWork:
         return self._decode(taken)
 
     def _mark(self, taken: Taken, crashes: int) -> None:
+        """Commit a crash mark at the first record, if one is needed and no earlier record is unfinished."""
         if self._marks.is_needed(taken.partition, taken.offset, crashes) and self._is_oldest(taken):
             self._marks.write(taken.partition, taken.offset, crashes, self._range_size)
 
@@ -483,6 +496,7 @@ class ConsumerWork:
         return self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset
 
     def _unmark(self, taken: Taken, finished_count: int) -> None:
+        """Remove the crash mark of these records, if any, because they have not killed the pool."""
         if self._marks.is_marked(taken.partition, taken.offset) and self._order.is_current(taken):
             self._marks.remove(taken.partition, self._order.position_after(taken, finished_count))
 
@@ -502,6 +516,7 @@ class ConsumerWork:
         if self._has_batches:
             self._resize_batches(taken, count)
         self._finish(taken, count)
+        # A handler of batches has each batch committed at once, without waiting for the automatic commit.
         if self._job.handling.batch_size is not None and self._auto_commits:
             self._commit_positions()
 
@@ -550,6 +565,7 @@ class ConsumerWork:
         return True
 
     def _handle_refused_commit(self, attempt: Attempt, error: errors.KafkaliteError) -> None:
+        """Give back the records of a transaction that was not stored. The error decides whether they are at fault."""
         may_fit_in_halves = isinstance(error, errors.StoreFullError) and attempt.handled_count > 1
         if isinstance(error, _CONFLICTS):
             self._handle_conflict(attempt, error)

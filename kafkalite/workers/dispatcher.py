@@ -1,6 +1,9 @@
 """A worker's loop, which runs in the member's thread. It is the same for all groups and handlers.
 
 take an attempt from the `Work` -> publish it in a seat -> have the `Executor` run it -> apply its outcome
+
+A *seat* is a struct in the memory that the worker shares with its supervisor. It shows which call is in flight, even
+after a crash. A *retired* worker takes no more records, because the supervisor is replacing it.
 """
 
 from collections.abc import Callable, Iterator
@@ -44,6 +47,7 @@ class Dispatcher:
         self._exit_error: BaseException | None = None
         """The exception with which a handler has asked the worker to exit."""
         self._forks = lifecycle.forks
+        """`lifecycle.forks` differs from this only in a forked child."""
         self.work: Work = job.make_work(store, self, job, link)
         link.on_hang_request = self._report_hang
         link.on_cancel_request = self._cancel
@@ -76,6 +80,7 @@ class Dispatcher:
             link.send(Ended())
 
     def _process(self) -> None:
+        """Start attempts until the worker has to stop, and then wait for those that are still running."""
         link = self._link
         try:
             has_work = True
@@ -125,6 +130,7 @@ class Dispatcher:
         return bool(self._free_seats) and self._running_bytes < MAX_RUNNING_BYTES
 
     def _start(self, attempt: Attempt) -> None:
+        """Publish an attempt in a free seat, and pass it to the executor."""
         seat = self._free_seats.pop()
         attempt.seat = seat
         attempt.max_call_seconds = self._job.max_call_seconds
@@ -186,6 +192,7 @@ class Dispatcher:
             yield
 
     def _may_be_recalled(self, attempt: Attempt) -> bool:
+        """Return whether the supervisor has taken an attempt's record back, or may have, before its call began."""
         if attempt.seat.is_claimed:
             return attempt.outcome is Outcome.RECALLED
         return bool(attempt.recalls != self._link.header.recalls)
@@ -210,6 +217,7 @@ class Dispatcher:
         self._running.remove(attempt)
         self._running_bytes -= attempt.size_bytes
         self._needs_checkpoint = True
+        # With interceptors, the outcome is applied in the context variables that the last call has left.
         if attempt.context is None:
             self._act_on_outcome(attempt)
         else:
@@ -220,6 +228,7 @@ class Dispatcher:
         attempt.context = None
 
     def _act_on_outcome(self, attempt: Attempt) -> None:
+        """Pass an attempt's outcome to the `Work`, and free its seat. An abandoned attempt keeps its seat."""
         outcome = attempt.outcome
         if outcome is Outcome.ABANDONED:
             self._abandon(attempt)
@@ -242,10 +251,12 @@ class Dispatcher:
 
         attempt.seat.is_claimed = False
         self._free_seats.append(attempt.seat)
+        # A turn is the supervisor's permission to repeat a record that may have crashed a worker.
         if attempt.turn is not None:
             self._link.send(TurnEnded(attempt.log_id, attempt.first_record.offset))
 
     def _abandon(self, attempt: Attempt) -> None:
+        """Abort the worker. If this attempt has raised `SystemExit` or the like, keep that for `_process` to raise."""
         self._link.abort()
         if isinstance(attempt.exit_error, PoolFailure):
             fail_pool(self._link, str(attempt.exit_error), attempt.exit_error)

@@ -47,6 +47,7 @@ class InMemberThread:
         link.on_stop_message = self._start_checkpoint
 
     def start(self, attempt: Attempt) -> None:
+        # The sends of this process are numbered, so those after this number were made during the attempt.
         last_send = unstored_sends.last_number
         self._group_lock.release()
         try:

@@ -25,7 +25,9 @@ class AttemptFailure(NamedTuple):
     delay: float | None = None
     """The seconds of a `RetryAfter` or `Defer`."""
     is_final: bool = False
+    """Whether a retry is ruled out, as by `DoNotRetry`."""
     is_deferred: bool = False
+    """Whether the handler has raised only `Defer`, which uses no attempt."""
     traceback: str = ""
     """The traceback for a dead letter."""
 

@@ -5,6 +5,9 @@ not: a handler may hold the GIL for minutes.
 
 In a consumer group, the attempts of a record are in its `History`. A share group counts deliveries itself, so there the
 supervisor acknowledges the records of a worker that is about to be killed.
+
+Besides Kafka's ACCEPT, RELEASE and REJECT, there are two acknowledgements here. RETURN makes a record available without
+counting its delivery. EXCUSE leaves it locked, but keeps a crash of its owner from counting the delivery.
 """
 
 import warnings
@@ -197,6 +200,7 @@ class PooledShareGroup:
         return records
 
     def _locked_by(self, process: WorkerProcess) -> dict[RecordId, TopicPartition]:
+        """Return the records that a worker has acquired and not acknowledged, according to the group."""
         self.renew(set())  # During an outage this fails soon, unlike the next call.
         return self._records(lambda span: span.get("owner") == process.member_id)
 
@@ -267,6 +271,7 @@ class PooledShareGroup:
         return call.attempt >= self._config.max_delivery_count
 
     def _failed_delivery(self, timeout: Timeout) -> Acknowledgement:
+        """Return the acknowledgement of a call that has timed out: RELEASE, or REJECT after its last attempt."""
         job = self.job
         call = timeout.call
         if call.attempt < job.max_attempts:
@@ -283,6 +288,7 @@ class PooledShareGroup:
         partitions: Mapping[RecordId, TopicPartition],
         acknowledgements: Mapping[RecordId, Acknowledgement],
     ) -> None:
+        """Write acknowledgements on behalf of a worker. `partitions` has the partition of each record."""
         by_partition: _Acknowledgements = {}
         for record in sorted(acknowledgements):
             by_partition.setdefault(partitions[record], []).append(acknowledgements[record])

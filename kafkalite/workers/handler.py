@@ -1,6 +1,9 @@
 """Calls the user's handler for the records of an attempt, and turns its result into the attempt's outcome.
 
 Each call runs in a copy of the context that the lifespan has left, so no call sees the context variables of another.
+
+An attempt's *seat* shows its current call to the supervisor, in shared memory. A call is *overdue* once it has exceeded
+a time limit for which the supervisor kills the worker.
 """
 
 import asyncio
@@ -129,6 +132,7 @@ class Handler:
         self.end(attempt, outcome)
 
     async def _call_async(self, attempt: Attempt, function: Any, argument: object) -> Outcome | AttemptFailure:
+        """Await one call within `job_timeout`, and return its outcome. Only an exit like `SystemExit` is raised."""
         blocks = None
         if interception.installed and self._handling.is_intercepted:
             blocks = self._interception_of(attempt, argument)
@@ -160,6 +164,7 @@ class Handler:
     def _claim(self, attempt: Attempt) -> bool:
         """Return whether to call the handler. Otherwise the attempt has ended."""
         attempt.seat.thread_id = threading.get_ident()
+        # The claim fails if the supervisor may have returned the record to its share group since it was acquired.
         if recall.claim(self._link.header, attempt.seat, attempt.recalls):
             return True
         self.end(attempt, Outcome.RECALLED)

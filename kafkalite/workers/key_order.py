@@ -8,6 +8,8 @@ first, so that a frequent key, which limits how fast the window moves, never wai
     key       a    b    a    c    b        While 10 runs or waits for its retry, 12 waits. 11 and 13 run, and then 14.
 
 The member's own position is the end of the window. So its automatic commits must be off.
+
+`order.Order` documents the public methods of `KeyOrder`.
 """
 
 import heapq
@@ -73,6 +75,7 @@ class KeyOrder:
     def __init__(self, member: Callable[[], Member[Any]], prepare_take: PrepareTake) -> None:
         self._member = member
         self._prepare_take = prepare_take
+        """Returns the size that a partition's window may have, or 0 if the partition may no longer be ready."""
         self._windows: dict[Hashable, _Window] = {}
         self._sequences = itertools.count()
         self._size_bytes = 0
@@ -96,6 +99,7 @@ class KeyOrder:
         return self._start(entry)
 
     def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
+        # Only records before one that has started must still run. Otherwise the next owner would repeat that one.
         limits = {window: window.last_started for window in self._windows.values() if window.partition in partitions}
         # No commit can pass a record that waits for its retry, so running later ones would gain nothing.
         for _, sequence, entry in self._delayed:
@@ -140,6 +144,7 @@ class KeyOrder:
         return True
 
     def _window_of(self, partition: Hashable) -> _Window:
+        """Return a partition's window. It is a new one at first, and after the topic was deleted and created again."""
         topic, _ = self._member().owned[partition]
         window = self._windows.get(partition)
         if window is not None and window.topic_id == topic.topic_id:
@@ -166,6 +171,7 @@ class KeyOrder:
             self._member().paused.add(window.partition)
 
     def _extend(self, window: _Window, fetched: Fetched) -> None:
+        """Add records to a window. Each is runnable at once, unless an unfinished record has the same key."""
         source, number, columns, leader_epoch, is_log_append_time = fetched
         for offset, timestamp_ms, key, value, headers in zip(*columns, strict=True):
             # This is much faster than `fetched.part` and `size_bytes`.
@@ -223,6 +229,7 @@ class KeyOrder:
         window = entry.window
         key = taken.fetched.columns.keys[0]
         if key is not None:
+            # The finished record is the first of its key, and the next one may run now.
             same_key = window.unfinished_by_key[key]
             same_key.popleft()
             if same_key:

@@ -145,6 +145,7 @@ def _wrap(cls: type, name: str, tracked: Callable[..., Any]) -> None:
 
 
 def _call_as(owner: Leftovers | None, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call a function, so that what it starts belongs to `owner`, or with None to no attempt."""
     token = _owner.set(owner)
     try:
         return function(*args, **kwargs)
@@ -180,6 +181,7 @@ def _submit(owner: Leftovers, submit: Any, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def _submit_to_thread(owner: Leftovers, submit: Any, executor: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Replace `ThreadPoolExecutor.submit`, which is `submit`. Calls in kafkalite's own executors have no owner."""
     is_kafkalites = executor._thread_name_prefix in threads.SIZES
     if is_kafkalites:
         return _call_as(None, submit, executor, function, *args, **kwargs)

@@ -67,6 +67,7 @@ class Lifetime:
         # Register first, so that either `_end_all` finds this pool, or this pool notices the exit.
         _running.add(self)
         self._finalizer = multiprocessing.util.Finalize(None, _end_all, exitpriority=EXIT_PRIORITY)
+        # A store closes its children before itself, and the group's `stop()` calls `_wait_for_pool`.
         self._group._store._handle.children.add(self)
         self._group._wait_for_pool = self._wait_until_stop_is_noticed
 

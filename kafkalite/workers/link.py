@@ -74,9 +74,11 @@ class SupervisorLink:
         self._connection = connection
         self._send_lock = threading.Lock()
         self._responses: SimpleQueue[Any] = SimpleQueue()
+        """The supervisor's responses, for `ask`. None means that it has exited."""
         self._member_id = ""
         self._log_ids: dict[tuple[str, int, bytes], int] = {}
         self._handled: dict[TopicPartition, list[list[int]]] = {}
+        """The handled offsets that have not been reported yet, as ranges of the form [start, end]."""
         self._next_report = Deadline(0)
         threading.Thread(target=self._listen, name="kafkalite-worker-listens", daemon=True).start()
 
@@ -92,6 +94,7 @@ class SupervisorLink:
             self._interrupt_startup()
 
     def _handle_message(self, message: object) -> None:
+        """Act on a command of the supervisor, in the listening thread. Any other message is a response to `ask`."""
         match message:
             case Stop():
                 self.stop()
@@ -144,6 +147,7 @@ class SupervisorLink:
             self._is_interruptible = False
 
     def _interrupt_startup(self) -> None:
+        """Have the main thread run `terminate` if it is in an `interruptible` block, which then ends."""
         if self._is_interruptible:
             signals.terminate_main_thread()
 

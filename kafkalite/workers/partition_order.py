@@ -3,6 +3,8 @@
 The member's position stays at the attempt's first record until that is finished. The partition is paused while its
 records run or wait for a retry, and the other partitions continue. The log is the buffer: records that wait, for a
 retry or for their batch to fill, are read when they are due.
+
+`order.Order` documents the methods of `PartitionOrder`.
 """
 
 from collections.abc import Callable, Collection, Hashable, Mapping
@@ -26,13 +28,17 @@ class PartitionOrder:
     def __init__(self, member: Callable[[], Member[Any]], prepare_take: PrepareTake, timer: BatchTimer | None) -> None:
         self._member = member
         self._prepare_take = prepare_take
+        """Returns how many records of a partition to take, or 0 if it may no longer be ready."""
         self._timer = timer
+        """Decides when a partition's batch is full, or has waited long enough."""
         self._is_filling = False
         """Whether the last `take` found only records that wait for their batch to fill."""
         self._positions_at_take: dict[Taken, int] = {}
+        """If a partition's position has changed since, as by `seek`, the outcome of these records is ignored."""
         self._due_ms: dict[Hashable, int] = {}
         """When to resume each partition that waits for a retry."""
         self._to_refetch: set[Hashable] = set()
+        """The partitions that wait for longer than `REFETCH_MS`."""
 
     def take(self, ends: Ends) -> Taken | None:
         member = self._member()
@@ -55,6 +61,7 @@ class PartitionOrder:
         taken = Taken(partition, fetched)
         self._positions_at_take[taken] = member.positions[partition]
         member.paused.add(partition)
+        # A local member postpones the revocation of a busy partition.
         member.busy.add(partition)
         return taken
 
@@ -103,6 +110,7 @@ class PartitionOrder:
         due_partitions = [partition for partition, due_ms in self._due_ms.items() if is_rebalanced or due_ms <= now_ms]
         for partition in due_partitions:
             if partition in self._to_refetch and partition in member.positions:
+                # This confirms nothing new. It makes the member read again from its position.
                 member.confirm_up_to(partition, member.positions[partition], is_consumed=False)
             member.paused.discard(partition)
         self.release(due_partitions)

@@ -43,6 +43,7 @@ class WorkerProcess:
         self.supervisor_letters = 0
         """The dead letters that the supervisor has written for it."""
         self.recall_checked_ms = 0
+        """When the supervisor last looked for records that this worker has acquired and cannot start."""
         self.slow_job_logged_ms = 0
         self.redelivered: set[RecordId] = set()
         """Its records that other workers have received although it was alive, as after a restart of the server."""
@@ -65,6 +66,7 @@ class WorkerProcess:
         self._process = context.Process(target=worker.main, args=arguments, name=f"{WORKER_NAME}{self.number}")
 
         try:
+            # The worker inherits the blocked signals, so that none stops it before it has installed its handlers.
             with child_connection, signals.blocked_in_children():
                 self._process.start()
         except BaseException:

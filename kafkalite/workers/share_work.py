@@ -5,6 +5,10 @@ including those that ended in a crash, and archives a record at `max_delivery_co
 record's last attempt may be another record's fault. So the group then allows one *spare delivery*, which runs alone.
 
 A member cannot outlive one of its topics. If one is deleted, the worker exits, and its successor finds them by name.
+
+A *burst* is a run with until="end". It reads up to fixed *ends* in one *lap*, and needs another lap if compaction has
+replaced unread records with later ones. A *turn* is the supervisor's permission to repeat a record that may have
+crashed a worker. `work.Work` documents the public methods of `ShareWork`.
 """
 
 import logging
@@ -82,6 +86,7 @@ class ShareWork:
         self._recalls = 0
         """The value of `Header.recalls` before the last acquisition."""
         self._has_deferred = False
+        """Whether the handler has ever raised `Defer` in this worker."""
         self._last_end_offsets: dict[TopicPartition, int] = {}
 
         assert isinstance(job.subscription, ShareConfig)
@@ -170,6 +175,7 @@ class ShareWork:
             if self._link.is_stopping:
                 return False
             self._recalls = header.recalls
+            # The supervisor increments this counter before and after it takes back records that have not started.
             is_being_recalled = self._recalls % 2 == 1
             if is_being_recalled:
                 clock.sleep(RECALL_POLL_SECONDS)
@@ -207,6 +213,7 @@ class ShareWork:
         return False
 
     def _has_finished_lap(self) -> bool:
+        """Return whether the group has finished all records before the ends, including those of other workers."""
         member = self._acquisitions.member
         pool_ends = self._ends or {}
         # A topic may have been replaced by a shorter one.
@@ -311,6 +318,7 @@ class ShareWork:
         failure: AttemptFailure = NO_EXCEPTION,
         error: BaseException | None = None,
     ) -> None:
+        """Archive a record, and report its permanent failure, unless it has lost its lock. `name` is for the log."""
         if not self._acknowledge(record, AcknowledgeType.REJECT, message=with_traceback(reason, failure.traceback)):
             return
 

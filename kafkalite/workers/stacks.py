@@ -67,6 +67,7 @@ def of_task(task: asyncio.Task[Any]) -> str:
 
 
 def _await_chain(awaitable: Any) -> Iterator[FrameType]:
+    """Yield the frame of a coroutine or generator, then that of what it awaits, and so on."""
     while True:
         while type(awaitable).__name__ in _AWAIT_WRAPPERS:
             # Only the garbage collector reveals what these objects wrap.
@@ -139,6 +140,7 @@ class StackDumps:
         self._writer.close()
 
     def _receive_frames(self, thread_id: int) -> list[FrameSummary]:
+        """Read a dump until it pauses and has this thread, or for `DUMP_SECONDS`. Return the thread's frames."""
         deadline = time.monotonic() + DUMP_SECONDS
         dump = ""
         while (seconds_left := deadline - time.monotonic()) > 0:

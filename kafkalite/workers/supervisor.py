@@ -13,6 +13,11 @@ reserved for one record for too long (`suspects`). It then takes no more records
 unless `workers` old processes are still running.
 
 Everything happens in rounds of one thread, at least every `TICK_SECONDS` while the pool is busy.
+
+A *slot* is one of the pool's `workers`, which a series of processes fill. A *call* is a call of the handler that is in
+flight, as the worker's shared memory shows it. It is *overdue* once it has exceeded its time limit. A *verdict* says
+which calls are at fault for a kill. A *log id* identifies a partition. The group `has_exclusive_partitions` if it is a
+consumer group, and not if it is a share group.
 """
 
 import math
@@ -95,6 +100,7 @@ class Supervisor:
         self._lifetime = lifetime
         self._job = group.job
         self._laps = group.laps
+        """With until="end": the ends of the partitions, which move if compaction has replaced unread records."""
         if self._laps is not None:
             self._job = self._job._replace(ends=dict(self._laps.ends), compacted_topics=self._laps.compacted_topics)
         self._transactional_prefix = f"kafkalite-{disk.random_bytes(16).hex()}"
@@ -117,6 +123,7 @@ class Supervisor:
         self._next_watch = Deadline(0)
         self._until_called_at = 0.0
         self._started_count = 0
+        """How many attempts the running workers had started in the previous round."""
         self._is_idle = False
 
         self._signals: list[int] = []
@@ -317,6 +324,7 @@ class Supervisor:
     # Slow and overdue calls
 
     def _check_calls(self, process: WorkerProcess) -> None:
+        """Log a slow call of a worker. Retire the worker if a call is overdue, or has reserved it for too long."""
         self._recall(process, is_ending=False)
         calls = process.calls()
         if not calls:
@@ -333,6 +341,7 @@ class Supervisor:
             self._check_overdue(process, calls, overdue)
 
     def _check_overdue(self, process: WorkerProcess, calls: list[Call], overdue: list[Call]) -> None:
+        """Retire a worker, ask it where its overdue calls hang, and kill it when that is due. Each round calls this."""
         if process not in self._overdue:
             self._overdue[process] = OverdueWorker(process)
             process.retire()
@@ -350,6 +359,7 @@ class Supervisor:
         return self._job.handling.concurrency > 1 and not self._group.has_exclusive_partitions
 
     def _recall(self, process: WorkerProcess, *, is_ending: bool) -> None:
+        """Return to a share group the records that a worker has acquired and cannot start."""
         with _warning_of("a worker's prefetched records were not returned"):
             self._group.recall(process, is_ending=is_ending)
 
@@ -402,6 +412,7 @@ class Supervisor:
                 self._handle_record_message(process, message)
 
     def _handle_record_message(self, process: WorkerProcess, message: object) -> None:
+        """Record what a worker reports about its records. A request is only queued, for `_answer_requests`."""
         match message:
             case messages.Reads():
                 process.partitions[message.log_id] = TopicPartition(message.topic, message.partition)
@@ -454,6 +465,7 @@ class Supervisor:
         return self._ends(request)
 
     def _history(self, request: HistoryRequest) -> PartitionHistory:
+        """Return the failures of a partition's records to its new owner, including crashes of earlier pools."""
         # After `MAX_CRASHES`, the earlier pool has run the record alone. In a pool with one seat, it always is.
         has_one_seat = len(self._slots) * self._job.handling.concurrency == 1
         was_alone = has_one_seat or request.earlier_crashes > MAX_CRASHES
@@ -464,10 +476,12 @@ class Supervisor:
         return history
 
     def _turn(self, process: WorkerProcess, request: TurnRequest) -> Turn:
+        """Decide whether a worker may repeat a record that may have crashed one: now, alone, or only later."""
         if self._group.has_exclusive_partitions and self._group.backend.is_remote:
             # On a connection, a rebalance waits for the in-flight records. An interrupted record is often a long one,
             # which would keep a restarted worker without partitions.
             other_slots = [slot for slot in self._slots if slot.number != process.number]
+            # A time in the future means that the slot's worker is not expected to have its partitions yet.
             if any(slot.assigned_at > clock.monotonic() for slot in other_slots):
                 return self._suspects.defer()
 
@@ -555,6 +569,7 @@ class Supervisor:
         return text
 
     def _count_timeout(self, process: WorkerProcess, timeout: Timeout) -> None:
+        """Count a timeout against a killed worker's record. A batch is halved instead, to find the slow record."""
         self._log_timeout(process, timeout)
         call = timeout.call
         if not self._group.has_exclusive_partitions:
@@ -588,6 +603,7 @@ class Supervisor:
         _log.warning("worker %d: %s", process.number, log_text(f"{text}\n{timeout.stack}".rstrip()))
 
     def _restart(self, slot: Slot, crashed: WorkerProcess, description: str) -> None:
+        """Schedule the successor of a crashed worker, or fail the pool if the slot's workers keep failing to start."""
         slot.restarts += 1
         outlasts_outages = self._has_joined and self._hooks.until is None
         if not crashed.is_ready and not outlasts_outages:

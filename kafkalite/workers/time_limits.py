@@ -7,6 +7,8 @@ worker. Both processes read the deadline from that seat, so they need no message
 
 A `cancelable` block that is canceled (`control`) gets a limit at that moment. Unlike after a timeout, its attempt ends
 normally if the block ends before the kill.
+
+A *seat* is a struct for one attempt in the memory that the worker shares with its supervisor.
 """
 
 import asyncio
@@ -68,6 +70,7 @@ def time_limit(seconds: float | None) -> Iterator[None]:
 
 @contextmanager
 def _limit(seconds: float | None, grace_seconds: float) -> Iterator[None]:
+    """Make the current attempt overdue if the block takes longer than `seconds` plus `grace_seconds`."""
     attempt = current_attempt.get()
     if seconds is None or attempt is None:
         yield
@@ -89,6 +92,7 @@ def _limit(seconds: float | None, grace_seconds: float) -> Iterator[None]:
 
 
 def _publish_limits(attempt: Attempt, limits: tuple[tuple[int, int], ...]) -> None:
+    """Set an attempt's open limits, each an end and a length in ms, and show the earliest one in its seat."""
     if attempt.outcome is not None:
         # This thread has outlived the attempt, whose seat may belong to another one by now.
         return

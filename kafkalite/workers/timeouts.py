@@ -65,10 +65,13 @@ class OverdueWorker:
         return self._grace_period.passed() or self._has_finished_others(calls, overdue)
 
     def _has_finished_others(self, calls: list[Call], overdue: list[Call]) -> bool:
+        """Return whether only overdue calls are left, and no more outcomes are expected to be stored."""
         if len(calls) > len(overdue):
             return False
 
+        # `is_due` has checked that each open request is past its deadline.
         is_unresponsive = bool(self._requests)
+        # If only the overdue calls were running at the worker's last checkpoint, that has stored all other outcomes.
         if is_unresponsive or self._process.memory.header.running_at_checkpoint == len(overdue):
             return True
         if self._checkpoint_wait is None:

@@ -119,6 +119,7 @@ def _begin_and_run(link: SupervisorLink, begin_and_job: bytes, runner: asyncio.R
 
 
 def _load_and_run(link: SupervisorLink, pickled_job: bytes, runner: asyncio.Runner) -> None:
+    """Unpickle the job, which imports the handler. Then open the store, and process records until the end."""
     with _failing_the_pool(link, "a worker cannot load its handler"):
         job, interceptors = pickle.loads(pickled_job)  # noqa: S301  (as above)
     interception.adopt(interceptors)
@@ -216,6 +217,7 @@ class _Worker:
             raise self._exit_error
 
     async def _run_async(self) -> None:
+        """Enter the lifespan, process records, and exit the lifespan, all in one task."""
         link = self._link
         stack = AsyncExitStack()
         shutdown_failure = "a worker's shutdown failed"
@@ -238,6 +240,7 @@ class _Worker:
                 await stack.aclose()
 
     async def _dispatch_in_thread(self, handler: Handler) -> None:
+        """Run the dispatcher in a thread, from which it starts the handler's tasks in this loop. Wait for its end."""
         executor = InEventLoop(handler, is_local=self._is_local)
         with ThreadPoolExecutor(1, "kafkalite-worker-member") as thread:
             dispatching = asyncio.wrap_future(thread.submit(self._dispatcher.run, handler, executor))

@@ -193,6 +193,7 @@ def produce(*, settings: dict[str, str], throughput: float, as_json: bool, **opt
 
 
 def _produced(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load, settings: dict[str, str]) -> Result:
+    """Send the load through a producer, and measure it. The time includes the final flush."""
     latencies = array("d")
     values = load.values()
     sampling_interval = math.ceil(load.num_records / MAX_LATENCIES)
@@ -236,6 +237,7 @@ def append(*, batch: int, throughput: float, as_json: bool, **options: Any) -> N
 
 
 def _appended(topic: kafkalite.Topic[Any, Any], load: Load, batch: int) -> Result:
+    """Append the load in commits of `batch` records, and measure each commit."""
     latencies = array("d")
     values = load.values()
     with progress_callback("appending", "items") as on_progress:
@@ -273,6 +275,7 @@ def consume(*, as_json: bool, **options: Any) -> None:
 
 
 def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) -> None:
+    """Write the records that `consume` will read. This is not measured."""
     values = load.values()
     with progress_callback("writing", "items") as on_progress, store.producer() as producer:
 
@@ -286,6 +289,7 @@ def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) 
 
 
 def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
+    """Read the whole topic, and measure each batch. `expected` is the total for the progress bar."""
     latencies = array("d")
     records = size = 0
     with progress_callback("reading", "items") as on_progress:

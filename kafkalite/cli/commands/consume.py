@@ -274,8 +274,10 @@ def _follow(scan: ReadRange, arrived: "Queue[Batch | BaseException]") -> None:
 
 
 def _arriving(arrived: "Queue[Batch | BaseException]") -> Iterator[Batch]:
+    """Yield the batches that the `_follow` threads put in the queue, and raise their errors."""
     while True:
         try:
+            # The timeout lets Ctrl-C through where a signal does not interrupt a wait, as on Windows.
             item = arrived.get(timeout=WAIT_SECONDS)
         except Empty:
             continue

@@ -236,6 +236,7 @@ def seek(
 def _known_offsets(
     opened: kafkalite.Store, name: str, *, must_exist: bool
 ) -> Mapping[kafkalite.TopicPartition, int | None]:
+    """Return a group's committed offsets. A missing group has none, or raises if it `must_exist`."""
     try:
         (info,) = opened.admin.groups(name)
     except LookupError:

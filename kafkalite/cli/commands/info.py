@@ -1,4 +1,7 @@
-"""`kafkalite info`: a store's layout, size and contents, and the processes that have it open."""
+"""`kafkalite info`: a store's layout, size and contents, and the processes that have it open.
+
+The *era* is the number of the period between two rebuilds after a crash. It is also the leader epoch.
+"""
 
 import contextlib
 from collections.abc import Sequence
@@ -72,6 +75,7 @@ def info(store: str, *, as_json: bool) -> None:
 
 
 def _show_remote(store: str, *, as_json: bool) -> None:
+    """Show a kafka:// store, without what its server does not support or the user may not see."""
     settings = None
     stats = None
     with open_store(store) as opened:
@@ -108,6 +112,11 @@ def _positions(opened: kafkalite.Store) -> Positions:
 
 
 def _fields(opened: kafkalite.Store, journal: OpenJournal, positions: Positions) -> dict[str, Any]:
+    """Return the JSON members that describe a local store's files and journal.
+
+    Positions are SEGMENT:BYTE. The journal is written up to `tail`, flushed up to `durable`, and visible to readers up
+    to `published`.
+    """
     place = journal.place
     return {
         "store": str(place.path),
@@ -132,6 +141,7 @@ def _fields(opened: kafkalite.Store, journal: OpenJournal, positions: Positions)
 
 
 def _print(details: dict[str, Any], partitions: Partitions, place: Place) -> None:
+    """Print the summary of a local store. `details` is the object that `--json` prints."""
     positions = details["positions"]
     created_ms = details["created_ms"]
     state = "in use" if details["in_use"] else STATES.get(details["state"], details["state"])

@@ -113,6 +113,7 @@ def kind_of(frame: Frame) -> str:
 
 
 def _cells(frame: Frame, logs: LogNames) -> list[str]:
+    """Return a frame's text for each of the `COLUMNS`. A frame of length 0 has no batch."""
     if not frame.length:
         return [format_position(frame.position), kind_of(frame), "", "", "", "0", "", "", f"{frame.chain:016x}"]
     envelope = parse(frame.batch)
@@ -135,6 +136,7 @@ def codec_of(envelope: Envelope) -> str:
 
 
 def _members(frame: Frame, logs: LogNames, *, records: bool) -> dict[str, Any]:
+    """Return a frame as a JSON object. If it has a batch, add its header, and with `records` its records."""
     members: dict[str, Any] = {
         "segment": segment.number_of(frame.position),
         "byte": segment.byte_of(frame.position),
@@ -160,6 +162,7 @@ def _members(frame: Frame, logs: LogNames, *, records: bool) -> dict[str, Any]:
 
 
 def _rows(frame: Frame) -> Iterator[tuple[int, int, bytes | None, bytes | None]]:
+    """Yield the offset, timestamp, key and value of each record. The catalog's secrets are hidden."""
     for offset, timestamp_ms, key, value, _ in zip(*batch.decode(frame.batch)[1], strict=True):
         is_hidden = value is not None and frame.log_id == CATALOG_LOG and is_secret(key)
         yield offset, timestamp_ms, key, b"(hidden)" if is_hidden else value

@@ -110,6 +110,7 @@ class _Line:
         self._drawn_records = 0
 
     def draw(self, status: Status) -> None:
+        """Take the mirror's latest status, and redraw at most once in `DRAW_SECONDS`."""
         self.records = status.records
         elapsed = monotonic() - self._drawn_at
         if self._live is None or elapsed < DRAW_SECONDS:

@@ -182,6 +182,7 @@ def _send_tables(
     *,
     quiet: bool,
 ) -> None:
+    """Append the rows of each file, given as its name and format. `key` and `timestamp` are column names."""
     with Extra("reading a table", "sql", "pyarrow", error=CommandFailedError):
         from kafkalite.cli import table_files  # noqa: PLC0415  (it needs the extra)
     for name, file_format in files:
@@ -221,12 +222,14 @@ class _Sender:
     common: Line
     read: Read
     formats_of: Callable[[str], tuple[str, str]]
+    """Returns the key format and the value format of a topic."""
     delay: float | None
     nulls: bool
     sent: int = 0
     sent_bytes: int = 0
     failed: int = 0
     last: kafkalite.Delivery[Any] | None = None
+    """The delivery of the last record, for the schedule id in the summary."""
 
     def send_all(self, name: str, end: bytes) -> None:
         """Send every line of a file."""
@@ -239,6 +242,7 @@ class _Sender:
                     advance(len(line) + len(end))
 
     def _send(self, line: bytes, name: str, number: int) -> None:
+        """Parse and send a line. A failure is counted, and reported with the input's `name` and the line `number`."""
         try:
             self._send_record(self.read(line))
         except ClosedError:
@@ -252,6 +256,7 @@ class _Sender:
             self.sent_bytes += len(line)
 
     def _send_record(self, record: Line) -> None:
+        """Send a parsed line. Its own key and partition take precedence over those of the options."""
         common = self.common
         value = record.value
         key = common.key if record.key is None else record.key

@@ -139,6 +139,7 @@ def _formats_of(opened: kafkalite.Store, topic: str) -> tuple[str, str]:
 
 
 def _print_letters(rows: Iterable[dict[str, Any]], *, as_json: bool) -> None:
+    """Print the result of `--dry-run`: the `_row` of each letter that would be resent."""
     if as_json:
         for row in rows:
             output.print_json(row)
@@ -164,6 +165,7 @@ def _row(letter: kafkalite.DeadLetter, target: str | None) -> dict[str, Any]:
 
 
 def _destination(letter: kafkalite.DeadLetter, target: str | None) -> str:
+    """Return the topic that a letter goes to: `target`, from `--to`, or else its source topic."""
     record = letter.record
     name = target or letter.source_topic
     if name is None:

@@ -16,6 +16,7 @@ from kafkalite.system import clock
 
 
 def _time(_context: click.Context, _option: click.Parameter, text: str | None) -> datetime | None:
+    """Parse --until: a time, or a duration before now such as -10m. The `@` of a position is optional."""
     if text is None:
         return None
     try:

@@ -205,6 +205,11 @@ def _change(
     change: Callable[[TaskStore, TaskState], str | None],
     done: str,
 ) -> None:
+    """Apply `change` to the tasks with these ids, or else to those that match the filters, oldest first.
+
+    `change` returns why it has left a task unchanged, or None. `done` is the word for messages, such as "retried". Only
+    a task that was named by its id makes the command fail.
+    """
     with open_store(store, write=True) as opened:
         if ids:
             chosen = [_by_id(opened, task_id) for task_id in dict.fromkeys(ids)]

@@ -2,6 +2,8 @@
 
 It samples the store periodically and compares each sample with the previous one. This shows the rates of all processes,
 at no cost to them.
+
+A *view* is the result of `console.activity.compare` for two samples, with the store's location and the time.
 """
 
 from collections.abc import Iterator, Mapping
@@ -80,6 +82,7 @@ def _views(opened: kafkalite.Store, interval: float) -> Iterator[dict[str, Any]]
 
 
 def _fields(view: Mapping[str, Any]) -> dict[str, str]:
+    """Return the summary lines above the tables, by label. Without the store's statistics there are only two."""
     store = f"{view['store']}, {view['time']:%H:%M:%S} UTC"
     appends = f"{view['records_per_s']:,.0f} offsets/s"
     if view["bytes_per_s"] is not None:

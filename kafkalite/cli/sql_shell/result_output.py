@@ -2,6 +2,8 @@
 
 On a terminal, rows that are too wide for a table are printed with one field per line, like psql's expanded display.
 A line never breaks inside a number. In a pipe, a row is always one line.
+
+A streaming query may *retract* a row that it has emitted. That row is then printed with a marker of its deletion.
 """
 
 import json
@@ -80,6 +82,8 @@ class _Json:
 
 
 class _Csv:
+    """Prints CSV with a header. If rows may be retracted, each line has the additional column `DELETED`."""
+
     def __init__(self, *, may_retract: bool) -> None:
         self._may_retract = may_retract
         self._has_header = False
@@ -98,6 +102,8 @@ class _Csv:
 
 
 class _Table:
+    """Prints aligned columns. It keeps their widths from batch to batch, and they only grow."""
+
     def __init__(self, *, is_streaming: bool, max_characters: int | None) -> None:
         self._is_streaming = is_streaming
         self._max_characters = max_characters
@@ -110,6 +116,7 @@ class _Table:
         self._count = 0
 
     def lines(self, columns: Sequence[str], rows: Sequence[Row]) -> Iterator[str]:
+        """Yield the lines of a batch of rows, preceded by the header the first time that the table fits the screen."""
         names = [printable(name) for name in columns]
         cells = [[None if value is None else self._text(value) for value in row] for row in rows]
         self._measure(names, rows, cells)

@@ -64,6 +64,7 @@ class SqlSession:
                 _print_warnings(result)
 
     def _print(self, result: QueryResult, keyword: str, max_rows: int | None) -> Printed | None:
+        """Print a result, as for `execute`. In the table format, messages and plans are plain text."""
         if keyword in ("CREATE", "DROP") and self.row_format == "table":
             for row in result:
                 output.print_line(row["message"])

@@ -96,6 +96,7 @@ class Shell:
                     output.print_message(first_line, *(f"  | {line}" for line in other_lines))
 
     def _handle(self, text: str) -> None:
+        """Run the submitted SQL statements or shell command. Quitting raises `EOFError`, as Ctrl-D does."""
         match _command(text):
             case None:
                 for statement in statements([text]):
@@ -148,6 +149,7 @@ def _is_complete(text: str) -> bool:
 
 
 def _key_bindings() -> KeyBindings:
+    """Make Enter submit only complete text, and Alt-Enter always insert a line break."""
     bindings = KeyBindings()
 
     @bindings.add("enter", filter=~is_searching)

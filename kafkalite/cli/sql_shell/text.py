@@ -147,6 +147,7 @@ def parse_copy(statement: str) -> Export:
 
 
 def _closing_parenthesis(tokens: list[ShellToken]) -> int:
+    """Return the index of the token that closes the first one, or the number of tokens if none does."""
     depth = 0
     for index, token in enumerate(tokens):
         if token.text == "(":

@@ -49,6 +49,7 @@ class Caller:
             self._send_finished(state)
 
     def _call(self, task: Any, arguments: bytes, context: TaskContext) -> object:
+        """Send `task_started`, and call a Django task with its stored arguments. Return its value."""
         api = compat.api_of(task)
         enqueued_task = compat.as_enqueued(self._backend, context.state, task)
         result = compat.result_of(self._backend, context.state, arguments, enqueued_task)

@@ -159,6 +159,8 @@ def _unvalidated_task(task_class: Any, values: dict[str, Any]) -> Any:
 
 
 def _missing_function(path: str) -> Callable[..., None]:
+    """Return a substitute for a task's function that was not imported. It has the same name, and raises if called."""
+
     def missing(*_: object, **__: object) -> None:
         raise ImportError(f"this process had not imported {path!r}: import it before you get its result")
 

@@ -49,6 +49,7 @@ def _bind(function: Any, positional_count: int, names: tuple[str, ...]) -> None:
 
 
 def _is_allowed(module: str, task_modules: Collection[str]) -> bool:
+    """Return whether a module may be imported: it is in an installed app, or in one of `task_modules`."""
     if module in task_modules:
         return True
 

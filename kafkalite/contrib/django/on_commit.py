@@ -78,6 +78,7 @@ class PendingTask:
         task_store = self.store.open()
         try:
             if self.state.is_finished:
+                # The task was canceled while it was pending.
                 task_store.add_finished(self.state)
             else:
                 task_store.add(self.state)

@@ -44,6 +44,7 @@ def begin(argv: list[str]) -> Callable[[WorkerLoop], None]:
             # The script may set the start method, which is allowed only once.
             multiprocessing.set_start_method(None, force=True)
             runpy.run_path(argv[0], run_name="__main__")
+        # If the script has not run the loop through `kafkalite_worker`, it runs here.
         resume()
 
     return run_in_script

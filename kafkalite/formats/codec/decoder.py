@@ -46,11 +46,18 @@ class _Decoding(SourceBuilder):
 
     def __init__(self, version: int, is_flexible: bool) -> None:
         super().__init__(
-            unpack_from=unpack_from, varint=varint, skip=_skip_tagged, new=object.__new__, bad=_refuse, many=_too_many
+            # These are the global names of the generated code.
+            unpack_from=unpack_from,
+            varint=varint,
+            skip=_skip_tagged,
+            new=object.__new__,
+            bad=_refuse,
+            many=_too_many,
         )
         self.version = version
         self.is_flexible = is_flexible
         self._fixed: list[tuple[str, str]] = []
+        """The code and the target of each pending field. A target has no value until `unpack` is called."""
 
     def unpack(self) -> None:
         """Read the pending fixed-size fields."""
@@ -141,6 +148,7 @@ class _Decoding(SourceBuilder):
             self.line(f"{target} = {whole.format(items)}")
 
     def _take_array(self, item: Type, target: str, is_nullable: bool) -> None:
+        """Emit the code that reads an array into a tuple. An array of numbers is unpacked by one call."""
         if isinstance(item, Fixed) and item.is_number:
             size = calcsize(">" + item.code)
             count = self._take_count(target, is_nullable, size)
@@ -156,6 +164,7 @@ class _Decoding(SourceBuilder):
             self.line(f"{items}.append({element})")
 
     def _take_table(self, table: Table, target: str, is_nullable: bool) -> None:
+        """Emit the code that reads an array of key-value structs into a dict, and rejects a repeated key."""
         key = self.name()
         content = self.name()
         with self._items(target, is_nullable, "{}", "{0}") as entries:
@@ -168,6 +177,7 @@ class _Decoding(SourceBuilder):
             self.line(f"{entries}[{key}] = {content}")
 
     def _take_nested(self, struct: type[Struct], target: str, is_nullable: bool) -> None:
+        """Emit the code that reads a struct. A nullable one starts with a byte that is negative for null."""
         if is_nullable:
             mark = self.name()
             self._fixed.append(("b", mark))
@@ -179,10 +189,15 @@ class _Decoding(SourceBuilder):
             return
 
         inner = self.name()
+        # The constructor is skipped. A field that this version lacks gets its default from the class.
         self.line(f"{inner} = {target} = new({self.constant(struct)})")
         self.take_struct(fields_of(struct), inner)
 
     def _take_tagged(self, fields: Sequence[FieldSpec], value: str) -> None:
+        """Emit the code that reads the tagged fields of the struct `value`, and skips those not in `fields`.
+
+        On the wire, a count is followed by the tag, the size and the content of each field.
+        """
         count = self.name()
         self._fixed.append(("B", count))
         self.unpack()

@@ -52,7 +52,9 @@ class _Encoding(SourceBuilder):
         self.version = version
         self.is_flexible = is_flexible
         self._fixed: list[tuple[str, str]] = []
+        """The code and the value of each pending field. A pad byte has an empty value."""
         self._out = "out"
+        """The name of the buffer that the emitted code appends to. A tagged field has its own."""
 
     def pack(self) -> None:
         """Write the pending fixed-size fields."""
@@ -117,6 +119,7 @@ class _Encoding(SourceBuilder):
         return content, length
 
     def _put_measured(self, length: str, is_flexible: bool, code: str) -> None:
+        """Emit the code that writes a length: in a flexible version as a varint of one more, so that null is 0."""
         if is_flexible:
             self.pack()
             self.line(f"if {length} < 127: {self._out}.append({length} + 1)")
@@ -146,6 +149,7 @@ class _Encoding(SourceBuilder):
             self.pack()
 
     def _put_table(self, table: Table, value: str, is_nullable: bool) -> None:
+        """Emit the code that writes a dict as an array of key-value structs."""
         entries = self._put_length(value, is_nullable)
         key = self.name()
         content = self.name()
@@ -157,6 +161,7 @@ class _Encoding(SourceBuilder):
             self.pack()
 
     def _put_nested(self, struct: type[Struct], value: str, is_nullable: bool) -> None:
+        """Emit the code that writes a struct. A nullable one starts with a byte: -1 for null, and otherwise 1."""
         inner = self.name()
         self.line(f"{inner} = {value}")
         if is_nullable:
@@ -170,6 +175,7 @@ class _Encoding(SourceBuilder):
             self.put_struct(fields_of(struct), inner)
 
     def _put_tagged(self, fields: Sequence[FieldSpec], value: str) -> None:
+        """Emit the code that writes a count, and then each tagged field of `value` that differs from its default."""
         if not fields:
             self._fixed.append(("x", ""))  # a pad byte is 0, the number of tagged fields
             return

@@ -124,6 +124,7 @@ class Struct:
     """A Kafka message, or a part of one."""
 
     def __init_subclass__(cls) -> None:
+        """Move what `field` has declared to `_versions`, and leave each default as the class attribute."""
         declared = _versions[cls] = {}
         # A class does not inherit the constructor that was compiled for its base.
         cls.__init__ = Struct.__init__  # type: ignore[method-assign]
@@ -196,6 +197,7 @@ def fields_of(struct: type[Struct]) -> tuple[FieldSpec, ...]:
 
 
 def _field_of(struct: type[Struct], name: str, hint: Any) -> FieldSpec:
+    """Combine a field's annotation, `hint`, with what `field` has declared for it."""
     default = getattr(struct, name, MISSING)
     declared = _versions[struct].get(name, VersionRange(ALL, default, None, ALL))
     is_everywhere = declared.versions == ALL and declared.tag is None
@@ -207,6 +209,7 @@ def _field_of(struct: type[Struct], name: str, hint: Any) -> FieldSpec:
 
 
 def _type_of(hint: Any) -> Type:
+    """Return the wire type for an annotation without `| None`."""
     origin = get_origin(hint)
     arguments = get_args(hint)
     if origin is Annotated:

@@ -81,6 +81,7 @@ def _temporary_files(*names: str) -> Iterator[tuple[list[Path], list[int]]]:
 
 
 def _run(arguments: list[str], source: Path, fds: list[int]) -> None:
+    """Run protoc, and raise if it fails. It inherits `fds`, and errors name `FILE_NAME` in place of `source`."""
     command = [*helper_command(f"{__package__}.protoc"), str(MAX_CPU_SECONDS), str(MAX_MEMORY_BYTES), *arguments]
     try:
         child = subprocess.run(  # noqa: S603  (no argument comes from a client)

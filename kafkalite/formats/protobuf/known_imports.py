@@ -40,6 +40,7 @@ def known_imports() -> Mapping[str, Any]:
 
 
 def _meta() -> Any:
+    """Return `confluent/meta.proto`, which defines options such as `(confluent.field_meta)`."""
     meta = _message(
         "Meta", doc="string", params=".confluent.Meta.ParamsEntry[]", tags="string[]", rules=".confluent.Rule[]"
     )

@@ -30,6 +30,8 @@ def to_text(schema: LoadedSchema) -> str:
 
 
 class _Printer:
+    """Writes one file. Its methods take parts of a `FileDescriptorProto`, and return their text."""
+
     def __init__(self, schema: LoadedSchema) -> None:
         self._proto = schema.proto
         self._pool = schema.file.pool
@@ -59,6 +61,7 @@ class _Printer:
             yield from block
 
     def _message(self, message: Any, scope: str) -> list[str]:
+        """Return the lines of a message. `scope` is the full name of the package or message that contains it."""
         scope = f"{scope}.{message.name}"
 
         # The map entries at the end are written as `map<…>` fields instead of as messages.
@@ -90,6 +93,7 @@ class _Printer:
         return _block(f"{_visibility(message)}message {message.name}", body + self._reserved_names(message))
 
     def _field(self, field: Any, entries: Mapping[str, Any]) -> str:
+        """Return the line of a field. `entries` are the entry messages to write as `map<…>`, by full name."""
         if field.type == Field.TYPE_GROUP:
             raise ValueError(f"the field {field.name!r} is a group: register this schema as text, not as a descriptor")
         options = self._options(field.options)

@@ -84,6 +84,7 @@ def reader(descriptor: Any) -> Callable[[bytes], Any]:
     widest = max(widths.values(), default=0)
 
     def read(data: bytes) -> Any:
+        # Before parsing, assume that every byte that looks like the tag of a nested message is one.
         may_be_large = len(data) * widest > MAX_PARSED_FIELDS
         if may_be_large and sum(data.count(byte) * width for byte, width in widths.items()) > MAX_PARSED_FIELDS:
             raise DeserializationError(f"its nested messages may have more than {MAX_PARSED_FIELDS} fields in total")
@@ -122,6 +123,7 @@ class _Converters:
         self._by_type: dict[Any, _Convert] = {}
 
     def convert(self, message: Any, allowance: ValueBudget) -> Any:
+        """Return the Python value of a message. If a `_SPECIAL` type cannot be converted, it is `OutOfRange`."""
         descriptor = message.DESCRIPTOR
         special = _SPECIAL.get(descriptor.full_name)
         if special is not None:
@@ -134,7 +136,9 @@ class _Converters:
         return self._by_type[descriptor](message, allowance)
 
     def _for_message(self, descriptor: Any) -> _Convert:
+        """Return the function that converts a message of this type to a dictionary."""
         fields = [(field.name, field.has_presence, self._for_field(field)) for field in descriptor.fields]
+        # Each field counts as a value, and a long name as more, because every decoded message repeats it.
         weight = sum(1 + len(name) // CHARACTERS_PER_VALUE for name, _, _ in fields)
 
         def convert_message(message: Any, allowance: ValueBudget) -> dict[str, Any]:
@@ -159,6 +163,7 @@ class _Converters:
         return convert
 
     def _for_item(self, field: Any) -> _Convert:
+        """Return the function that converts one value of a field, even if the field is repeated."""
         if field.message_type is not None:
             return self.convert
         if field.enum_type is None:

@@ -215,6 +215,7 @@ _DECOMPRESS: Final[dict[int, Callable[[bytes | memoryview, int], bytes]]] = {
 
 
 def _joined(limit: int, pieces: Iterator[bytes]) -> bytes:
+    """Concatenate the pieces. Raises `_TooLargeError` as soon as they exceed `limit` bytes."""
     collected: list[bytes] = []
     size = 0
     for piece in pieces:

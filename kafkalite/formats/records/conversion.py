@@ -9,6 +9,9 @@ A *tiny* batch is a native one with few records and no producer. A *run* of cons
 It is not cached: converting it costs about as much as reading it.
 
 The attributes that only the store knows are removed, also from a batch that is in Kafka's format already.
+
+A *native* batch has the payload that in-process producers write: see `native`. An `Envelope` is a batch's parsed
+header, which is the same in both formats.
 """
 
 import threading
@@ -139,6 +142,7 @@ def with_end_marker(batch: bytes | memoryview, start: int) -> list[bytes | memor
 
 
 def _marker_at_end(envelope: Envelope) -> bytes:
+    """Return a control batch with a commit marker of no producer, at the last offset of this batch."""
     header = envelope._replace(
         base_offset=envelope.last_offset,
         attributes=CONTROL | TRANSACTIONAL,

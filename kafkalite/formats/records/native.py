@@ -12,6 +12,8 @@ A msgpack array of five, compressed when the attributes name a codec:
                       leaves gaps)
 
 Packing a record takes 51 ns in columns, 128 ns in rows, and microseconds with Kafka's varints.
+
+An `Envelope` is a batch's parsed header. The *entries* of a batch are its records and their headers.
 """
 
 from collections.abc import Callable, Sequence
@@ -281,6 +283,7 @@ def _counted_columns(envelope: Envelope, data: bytes | memoryview) -> Any:
     known: dict[tuple[Any, ...], tuple[Any, ...]] = {}  # repeated headers compress to nothing, so they share an object
 
     def count(array: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Charge an array against the limits. msgpack calls this for each array, inner ones first."""
         nonlocal arrays_left, items_left, headers_left
         if len(array) == 2 and type(array[0]) is str and type(array[1]) in _RAW:  # a header
             array = known.setdefault(array, array)

@@ -65,6 +65,7 @@ def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
 
 
 def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
+    """Create a codec. `is_sorted` gives equal values equal bytes. Without `is_json`, `Any` is MessagePack."""
     union = tagged_union(tp)
     _check_stored_names(tp, union)
     if union is not None:
@@ -114,6 +115,7 @@ _cached_codec = lru_cache(maxsize=1024)(_new_codec)
 
 
 def _pydantic_codec(tp: Any, is_sorted: bool) -> Codec:
+    """Create the JSON codec of a type that needs Pydantic. Raises `TypeError` if it has msgspec's constraints."""
     parts = walk(tp, [], into_classes=True)
     _refuse((part for part in parts if type(part).__name__ in ("Meta", "Timezone")), "use one that Pydantic supports")
     adapter = _adapter(tp)
@@ -190,6 +192,7 @@ def path_of(cls: Any, text: str) -> Any:
 
 
 def _decode_field(tp: Any, value: Any) -> Any:
+    """Convert parsed JSON to a type that msgspec does not know: a Pydantic model or a path."""
     if not is_model(tp):
         if is_path(class_of(tp)):
             return path_of(class_of(tp), value)
@@ -411,6 +414,7 @@ def _tags(info: Any) -> tuple[Any, ...]:
 
 
 def _named_member(tp: Any, fields: Mapping[str, Any]) -> UnionMember:
+    """Return a class as a member of a union on `type`. Its tags are those of its own field, or else its name."""
     if tags := _tags(fields.get(TYPE_FIELD)):
         return UnionMember(tp, tags, True)
     if TYPE_FIELD in fields:
@@ -474,6 +478,8 @@ def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
 def _union_encoder(
     field: str, by_class: dict[type, _Variant], variant_of_tag: Callable[[Any], _Variant]
 ) -> Callable[[Any], bytes]:
+    """Return the function that writes a value of a union as a JSON object with the discriminator `field`."""
+
     def inherited_variant(value: Any) -> _Variant:
         """Find the variant for a value of a subclass, of a generic class, or of a TypedDict."""
         base = next((cls for cls in type(value).__mro__ if cls in by_class), None)
@@ -507,6 +513,10 @@ def _union_encoder(
 
 
 def _union_decoder(field: str, variant_of_tag: Callable[[Any], _Variant]) -> Callable[[bytes], Any]:
+    """Return the function that decodes an object as the class that its discriminator `field` selects.
+
+    A tag that the union added is removed first, because the class does not have that field.
+    """
     only_tag = msgspec.defstruct("Tagged", [("tag", str | int)], rename={"tag": field})
     peek: Any = msgspec.json.Decoder(only_tag).decode
 

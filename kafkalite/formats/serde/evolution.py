@@ -9,6 +9,8 @@ meet such a record.
 
 A tag has the same bytes as an ordinary first field named `type`. So a reader refuses an unknown `type` that has the
 form of a class name, and ignores any other, as in {"type":"click"}.
+
+A *tag* is the value of the union's *discriminator*, the JSON field that tells its classes apart.
 """
 
 from collections.abc import Callable, Sequence
@@ -51,6 +53,7 @@ class UntaggedReader:
     def __init__(self, tp: Any, untagged: Any) -> None:
         self._tp = tp
         self._untagged = untagged
+        """The class that the topic began with, if the user has named it in `kafkalite.json`."""
 
     @cached_property
     def _union(self) -> codecs.TaggedUnion | None:
@@ -118,12 +121,17 @@ class UntaggedReader:
         return named[0] if len(named) == 1 else None
 
     def _decode_named(self, candidate: _Candidate, data: bytes, fields: dict[str, msgspec.Raw]) -> Any:
+        """Decode a record whose `type` names this class. That field is removed unless the class reads it."""
         if _type_of(fields) not in candidate.declared_types and not candidate.has_ordinary_type:
             fields = {name: raw for name, raw in fields.items() if name != codecs.TYPE_FIELD}
             data = msgspec.json.encode(fields)
         return self._decode_as(candidate, data, fields)
 
     def _decode_only_fit(self, data: bytes, fields: dict[str, msgspec.Raw], named: _Candidate | None) -> Any:
+        """Decode a record as the only class that it fits, or raise `ValueError`.
+
+        `named` is the class that the record's `type` names, if any. It is tried even if it lacks some of the fields.
+        """
         assert self._union is not None
         # Decoding ignores unknown fields, so a class with few fields would accept the records of all others. Only a
         # field that no class has counts as one that was removed.
@@ -161,6 +169,7 @@ class UntaggedReader:
         )
 
     def _decode_as(self, candidate: _Candidate, data: bytes, fields: dict[str, msgspec.Raw]) -> Any:
+        """Decode a record as this class. If that fails and the class declares a tag, try again with the tag added."""
         assert self._union is not None
         try:
             return candidate.decode(data)

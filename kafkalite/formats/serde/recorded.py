@@ -98,6 +98,7 @@ def from_text(topic: str, part: Part, format_name: str, text: bytes) -> bytes:
 
 
 def _encode_text(part: Part, format_name: str, text: bytes) -> bytes:
+    """Convert typed text to the bytes of a format, and raise if it is not valid. `from_text` words the error."""
     match format_name:
         case "int":
             return IntSerde().serialize(int(text))

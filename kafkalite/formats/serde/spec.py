@@ -61,6 +61,7 @@ def _uuid_types() -> list[Any]:
 
 
 def _resolved(spec: Any) -> BatchSerde[Any]:
+    """Return the serde for any entry of the table at the top of this module. Raises `ConfigError`."""
     if spec is None:
         return _DEFAULT
     tp, metadata = unwrap(expand(spec))  # metadata may be constraints, which plain serdes would ignore

@@ -71,8 +71,11 @@ class Converter(NamedTuple):
     refused: frozenset[type]
     """The classes that are refused, where `classes` is `None`."""
     check_value: Callable[[Any, bytes], None]
+    """Raises `ValueError` unless the bytes are read back as the value."""
     check_key: Callable[[Any, bytes], None]
+    """Raises `ValueError` if an equal key could have other bytes."""
     explain: Callable[[Exception], str]
+    """Describes a decoding error in one line."""
     finds_nan: bool
     """Whether msgspec can search the values for NaN."""
     tagged_reader: "TaggedReader | None"
@@ -307,6 +310,7 @@ def _typed_classes(tp: Any) -> list[type]:
 
 
 def _make_codec(serde: TypedSerde[Any]) -> Converter:
+    """Create what `TypedSerde.codec` returns. Raises `ConfigError` if the type is unsupported or includes None."""
     from kafkalite.formats.serde import codecs, evolution, validation  # noqa: PLC0415  (msgspec is slow to import)
 
     classes = _classes(serde.tp)

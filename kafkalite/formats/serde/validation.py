@@ -188,6 +188,7 @@ def _ambiguous(problem: str, fix: str) -> ValueError:
 
 
 def _check_spelling(value: Any, path: str) -> None:
+    """Raise if a key contains a time that is not in UTC, or a `Decimal` that is not in its one accepted form."""
     if isinstance(value, datetime | time) and value.utcoffset():
         raise _ambiguous(f"`{path}` equals the same time in other time zones", "UTC")
     if isinstance(value, Decimal) and value.is_finite():

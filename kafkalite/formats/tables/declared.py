@@ -8,6 +8,8 @@ The compacted topic `_sql` has one record for each topic with stored types. Reco
 With `fixed`, the types are a user's declaration, and never change. A declared name matches a field ignoring case,
 unless it is in double quotes or is not a plain identifier. Without `fixed`, they are starting types that widen as
 needed. This module needs pyarrow (extra `sql`).
+
+A `Kind` is the type of a column: see `kinds`.
 """
 
 import re
@@ -154,6 +156,7 @@ class _Parser:
         return int(self._tokens.pop())
 
     def members(self, end: str) -> dict[str, Kind]:
+        """Parse `name type, …` up to and including the token `end`."""
         members: dict[str, Kind] = {}
         while True:
             name = self._name()
@@ -188,6 +191,7 @@ class _Parser:
         return kind
 
     def _nested(self) -> Kind | None:
+        """Parse a STRUCT, an ARRAY or a MAP, with parentheses or angle brackets. Return None for any other type."""
         for start, end in ("()", "<>"):
             if self._accept("STRUCT", start):
                 return kinds.struct_of({unquoted(name): kind for name, kind in self.members(end).items()})
@@ -218,11 +222,13 @@ class _Parser:
         if name == "VARCHAR" and self._accept("("):  # DuckDB ignores the length too
             self._number()
             self.expect(")")
+        # These words, as in DOUBLE PRECISION, do not change the type.
         if not self._accept("WITHOUT", "TIME", "ZONE"):
             self._accept("PRECISION")
         return SCALARS[name]
 
     def _decimal(self) -> Kind:
+        """Parse the optional `(precision, scale)` that follows DECIMAL."""
         if not self._accept("("):
             return kinds.decimal(18, 3)  # DuckDB's default
         precision = self._number()

@@ -2,6 +2,8 @@
 
 A `Kind` is the type of a column, and `join` gives the narrowest one that holds two others. Lists, maps and nested
 records are JSON, which is called `NESTED` here. This module needs pyarrow (extra `sql`).
+
+`UNKNOWN` is a type that nothing is known about yet, and `NESTED_DECIMALS` is JSON that may contain decimals.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -109,6 +111,7 @@ def _class_fields(tp: Any) -> Iterator[tuple[str, Kind]]:
 
 
 def _type_fields(info: inspect.Type) -> Iterator[tuple[str, Kind]]:
+    """Yield the JSON name and the column type of each field, given msgspec's description of a class or a union."""
     if isinstance(info, inspect.Metadata):
         yield from _type_fields(info.type)
     elif isinstance(info, inspect.UnionType):
@@ -123,6 +126,7 @@ def _type_fields(info: inspect.Type) -> Iterator[tuple[str, Kind]]:
 
 
 def _type_kind(info: inspect.Type) -> Kind:
+    """Return the column type for msgspec's description of a type."""
     match info:
         case inspect.Metadata():
             return _type_kind(info.type)
@@ -183,6 +187,8 @@ def _avro_branches(schema: Any, names: Mapping[str, Any]) -> list[dict[str, Any]
 
 
 def _avro_kind(schema: Any, names: Mapping[str, Any]) -> Kind:
+    """Return the column type that holds all branches of an Avro type. `names` are the schema's named types."""
+
     def kind(part: dict[str, Any]) -> Kind:
         if part.get("logicalType") == "decimal":
             if part["precision"] > MAX_DIGITS:
@@ -197,6 +203,7 @@ def _avro_kind(schema: Any, names: Mapping[str, Any]) -> Kind:
 
 
 def _avro_has_decimal(schema: Any, names: Mapping[str, Any], seen: set[int]) -> bool:
+    """Return whether a type contains a decimal at any depth. `seen` has the `id()` of the visited types."""
     for part in _avro_branches(schema, names):
         if part.get("logicalType") == "decimal":
             return True

@@ -151,6 +151,7 @@ def as_text(value: Any) -> str:
 
 
 def _duckdb_json(value: Any) -> str:
+    """Return compact JSON in which floats are written as DuckDB writes them: 1e3 becomes 1000.0."""
     if type(value) is dict:
         return "{" + ",".join(f"{_json(name)}:{_duckdb_json(part)}" for name, part in value.items()) + "}"
     if type(value) is list:

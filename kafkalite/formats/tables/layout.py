@@ -96,6 +96,7 @@ class _Reading:
         self.kept = kept
         """The fields whose types must not change."""
         self.values: dict[Column, Sequence[Any]] = {}
+        """The decoded values of each column, one for each record."""
         self.invalid: dict[int, str] = {}
         self.unreadable: dict[int, str] = {}
 
@@ -430,6 +431,7 @@ class Layout:
         return converted
 
     def _decode_keys(self, reading: _Reading) -> None:
+        """Decode a chunk's keys into `reading`. A raw or string key is text, unless it has a registered schema."""
         keys = reading.chunk.columns.keys
         is_plain = self._keys.format in ("bytes", "str")
         if is_plain and self.key.kind is kinds.TEXT:
@@ -448,6 +450,7 @@ class Layout:
         reading.values[self.key] = self._convert(reading, self.key, loaded)
 
     def _array(self, reading: _Reading, name: str) -> pa.Array:
+        """Return a column as Arrow: a field or the key from what `_decode` has left, and metadata from the chunk."""
         chunk = reading.chunk
         arrow = self._arrow_type(name)
         column = self.column(name)

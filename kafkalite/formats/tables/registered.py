@@ -62,10 +62,12 @@ class Schemas:
         self._store = store
         self._end = 0
         self._is_current = False
+        """Whether the topic was read since the last call of `expire`."""
         self._by_id: dict[int, Any] = {}
         self._by_version: dict[tuple[str, int], Any] = {}
         self._subjects: set[str] = set()
         self._key_ids: set[int] = set()
+        """The schemas that keys may use: those with a subject that does not end in `-value`."""
         self._parsed: dict[int, Callable[[bytes], Schema] | str] = {}
         """By id, a function that returns the schema of some data, or why the schema is invalid."""
 
@@ -125,6 +127,7 @@ class Schemas:
         return parsed(data)
 
     def _parse(self, schema_id: int) -> Callable[[bytes], Schema] | str:
+        """Return the entry of `_parsed` for an id. A failure that may be temporary is raised, so it is not cached."""
         if schema_id not in self._by_id:
             self._catch_up()
         registered = self._by_id.get(schema_id)
@@ -206,6 +209,7 @@ def _parse_avro(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[
 
 
 def _parse_protobuf(registered: Any, referenced: list[tuple[str, Any]]) -> Callable[[bytes], Schema]:
+    """Return a function that finds the message type of some data, by the indexes after its header."""
     from kafkalite.formats.protobuf import descriptors, values  # noqa: PLC0415  (they need the extra)
 
     sources = tuple(descriptors.source_of(*dependency) for dependency in referenced)

@@ -212,6 +212,10 @@ class LoadedGroup:
         ]
 
     def _assignment_record(self) -> ConsumerGroupTargetAssignmentMetadata:
+        """Return the record of a new target assignment. One within `STALL_MS` of the last continues its series.
+
+        The search for stalled partitions counts from the start of the series, so repeated rebalances cannot hide them.
+        """
         group = self.group
         now_ms = clock.now_ms()
         record = ConsumerGroupTargetAssignmentMetadata(

@@ -29,6 +29,7 @@ def sweep_once(engine: Engine) -> None:
 
 
 def _sweep(engine: Engine) -> None:
+    """Remove the dead members of consumer groups, and then the unlocked files that belong to none of their members."""
     # A process that uses only share groups rarely needs these modules.
     from kafkalite.local.groups.group_log import members_of  # noqa: PLC0415
     from kafkalite.local.groups.heartbeat import heartbeat_service  # noqa: PLC0415

@@ -455,6 +455,7 @@ class SharePartition:
             case LogStart():
                 return self._advance_start(event)
             case ExpireLocks():
+                # Expired locks are freed before every event, so nothing is left to do.
                 return []
 
     def _expire(self, now_ms: int) -> list[Output]:

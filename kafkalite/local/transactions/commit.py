@@ -101,6 +101,7 @@ class TransactionCommit:
                 self._commit.decide = None
 
     def _resolve(self, failure: BaseException, deadline: Deadline) -> None:
+        """Find out whether the commit is stored despite a failure of the writer. Return only if it is."""
         commit = self._commit
         if isinstance(failure, StoreBusyError) and failure.__cause__ is None and not commit.is_done:
             # The commit is untouched, so the caller may try again.

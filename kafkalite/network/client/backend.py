@@ -103,6 +103,7 @@ class RemoteBackend:
         self.admin: Admin = kafka_admin if server is None else ServerAdmin(server, kafka_admin)
         self.keeps_transactions_open = server is None
         self._server = server
+        """The connection for the extension APIs; None unless the cluster is a kafkalite server."""
         self._opener = opener
         self._transactional: Recent[str, TransactionalClients] = Recent(MAX_UNUSED_CLAIMS)
         """The clients of the transactional ids that this handle uses on Apache Kafka. Its producers share them."""
@@ -132,6 +133,8 @@ class RemoteBackend:
         """A connection has no files."""
 
     def writer(self, settings: Mapping[str, Any]) -> Writer:
+        # Writers with the same transactional id share its claim, or they would fence each other. Once another
+        # producer has fenced it, a new writer claims it again.
         name = settings["transactional_id"]
         if self._server is not None:
             claim = self._claims.get(name)

@@ -100,8 +100,9 @@ class BrokerLink:
         self.address = address
         self.leader = LeaderInfo()
         self.expiry = float("inf")
+        """When the link must be replaced or log in again, by `clock.elapsed()`."""
         self.probe: Callable[[BrokerLink, Deadline], bool] | None = None
-        """On a link to the leader: `ClusterConnection._confirms`."""
+        """On a link to the leader: asks on another link whether this broker still leads (`_confirms`)."""
         self._cutoff = Deadline(None)
         """When the caller's timeout ends the current request."""
         self._socket = connected
@@ -158,6 +159,7 @@ class BrokerLink:
         self._socket.close()
 
     def _receive(self, size: int, deadline: Deadline, silence: float) -> bytes:
+        """Receive exactly `size` bytes. Each part extends `_cutoff`, so that a large response has time to arrive."""
         parts = []
         while size:
             part = self._transfer(self._socket.recv, min(size, RECEIVE_BYTES), deadline, silence)
@@ -214,6 +216,7 @@ class ClusterConnection:
 
         hosts = [address.rpartition(":") for address in bootstrap.split(",")]
         self._seeds: list[Address] = [(host.strip("[]"), int(port)) for host, _, port in hosts]
+        """The bootstrap addresses. `_brokers` adds those from the latest metadata."""
         self._brokers = self._seeds
         self._metadata_expiry = Deadline(None)
         self._next_check = Deadline(0)
@@ -508,6 +511,7 @@ class ClusterConnection:
         return link
 
     def _authenticate(self, link: BrokerLink, deadline: Deadline) -> None:
+        """Log in with SASL, and set the link's `expiry` if the broker limits the login's lifetime."""
         mechanism = self._settings["sasl_mechanism"]
         name = self._settings["sasl_username"]
         password = self._settings["sasl_password"]
@@ -542,6 +546,7 @@ class Retries:
         self.deadline = Deadline(None if timeout is None else max(timeout, MIN_TIMEOUT))
         self._cutoff = Deadline(calls.allowance())
         self.error: BaseException | None = None
+        """The error of the last attempt that was suppressed."""
         self._connection = connection
         self._failures = 0
         self._delay = 0.0  # The first retry is immediate.

@@ -101,10 +101,12 @@ class _Frames:
     def read(self, size: int) -> bytes:
         header, end = self._part
         data = self._journal.read(segment.position_of(header.number, self._at), size)
+        # The header, with its link to earlier segments, comes from the snapshot and not from the file.
         if not self._at:
             data = header.encode() + header.encode_link() + data[segment.HEADER_SIZE :]
         self._at += size
         if self._at == end:
+            # The cleaner may free this segment now. This raises `EvictedError` if it was freed during the read.
             self._retained.release_oldest()
         return data
 

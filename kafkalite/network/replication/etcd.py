@@ -116,6 +116,7 @@ class Etcd:
             connection.close()
 
     def _connect(self, index: int) -> None:
+        """Add a connection to the member at `_urls[index]`, and log in if there is a user."""
         url = self._urls[index]
         host = url.hostname or ""
         port = url.port or DEFAULT_PORT
@@ -124,6 +125,7 @@ class Etcd:
             context = None if self._tls is None else self._tls()
             connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
 
+        # It is stored before the login, so that `call` closes it if that fails.
         self._connections[index] = connection, {}
         if self._user is not None:
             name, password = self._user

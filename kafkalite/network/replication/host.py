@@ -150,6 +150,7 @@ class Host:
         """The uploader of a continuous backup. It is closed after the server, and before this host steps down."""
         self.lacks_last_upload = False
         self._used_ports: set[int] = set()
+        """The ports on which this host has listened before; see `REOPEN_SECONDS`."""
         self._is_reachable = False
         """Whether other machines can reach this host's address."""
         self.path: Path = place.path
@@ -160,6 +161,7 @@ class Host:
         self._leader: ReplicationConnection | None = None
         """The connection over which a copy is received."""
         self._leader_watch = LeaderWatch()
+        """Which leader this host has heard while it waits for a copy, and when."""
         self._own_etcd: EtcdProcess | None = None
         self._problem = ""
         """What this host waits for, for `kafkalite cluster status`."""
@@ -357,6 +359,7 @@ class Host:
         record = None
 
         def not_ready_reason() -> str:
+            """Return why the first host may not initialize the store yet; empty if it may, or does not have to."""
             nonlocal record
             record = self._record(etcd)
             if record is not None or not self._is_first or self._stored_epoch():
@@ -466,6 +469,7 @@ class Host:
         watch.expect(0, monotonic())
 
         def on_hello(connection: ReplicationConnection, hello: Message) -> None:
+            """Serve a leader that has connected, in its connection's thread. Only one at a time may send a copy."""
             if not copy_lock.acquire(blocking=False):
                 previous = self._leader
                 if hello.epoch >= watch.epoch and previous is not None:

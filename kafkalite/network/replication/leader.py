@@ -104,10 +104,13 @@ class Leader:
         self.engine = engine
         self.me = me
         self.record = LeadershipRecord(**stored.value)
+        """The entry in etcd that names the leader, its epoch and the in-sync replicas."""
         self._written = stored
+        """That entry with its revision, for the next compare-and-set."""
         self.rules = InSync(me, self.record.in_sync, end, published)
         """Changed only under `changed`."""
         self.is_open = False
+        """Whether it accepts appends: all in-sync replicas have the journal with which it took over."""
         self.is_blocked = False
         """Whether etcd is unreachable while a replica lags: a follower that reaches etcd may take over."""
         self.ended = ""
@@ -365,6 +368,7 @@ class Leader:
         log().info("the in-sync replicas are %s", ", ".join(record.in_sync))
 
     def _has_caught_up(self, peer: "_Peer") -> bool:
+        """Return whether a follower recently had the whole journal, and lacks at most one message of it now."""
         return peer.was_caught_up and peer.acknowledged + PIECE_BYTES >= self.rules.end.position
 
     def _check_etcd(self, etcd: Etcd) -> None:
@@ -455,10 +459,12 @@ class _Peer:
         self.copy = ""
         """Its replica id, once known: `host:copy`."""
         self.acknowledged = 0
+        """The position up to which it has the journal on disk."""
         self.heard_at = self.advanced_at = clock.monotonic()
         """When its replica last answered or reported progress, and when `acknowledged` last grew."""
         self._caught_up_at = -math.inf
         self.is_live = False
+        """Whether it follows on the current connection: it has acknowledged START."""
         self.is_online = False
         """Whether the host responds, even if it cannot follow yet."""
         self.is_damaged = False
@@ -491,6 +497,7 @@ class _Peer:
         return clock.monotonic() - self._caught_up_at <= REPLICA_TIMEOUT
 
     def _record_progress(self) -> None:
+        """Record that the follower is still working on a message, which postpones the timeouts."""
         now = clock.monotonic()
         self._leader.progress_at = now
         self._leader.follower_contact_at = now
@@ -511,6 +518,7 @@ class _Peer:
             self._retention.release()
 
     def _connect(self) -> None:
+        """Connect to the follower, and replicate until the connection ends. Errors are logged, and `_run` retries."""
         try:
             self.connection = connect_to_trusted(self.member.replication, REPLICA_TIMEOUT, self.member.secret)
             self._replicate(self.connection)
@@ -530,6 +538,10 @@ class _Peer:
                 self.connection.close()
 
     def _replicate(self, connection: ReplicationConnection) -> None:
+        """Greet the follower, and send it commits if it can follow. Returning ends the connection.
+
+        That also happens when this leader's journal is found damaged, or no longer is: only the greeting reports it.
+        """
         leader = self._leader
         epoch = leader.record.epoch
         is_damaged = bool(leader.scrubber.damage)
@@ -632,6 +644,7 @@ class _Peer:
             self._retention.extend()
 
     def _has_position(self, boundary: JournalEnd, end: JournalEnd) -> bool:
+        """Return whether this journal, which ends at `end`, has a boundary with the same position and chain."""
         try:
             return self._leader.engine.journal.chain_at(boundary.position, *end) == boundary.chain
         except CorruptRecordError:  # the segment was removed
@@ -718,6 +731,7 @@ class _Peer:
             self._leader.rules.followers[self] = FollowerProgress(self.copy, position, answered_round)
 
     def _check_ack(self, answer: Message, position: int) -> None:
+        """Raise `ConnectionError` unless the answer acknowledges `position` in this epoch. Record what it reports."""
         if (answer.kind, answer.epoch, answer.position) != (ACK, self._leader.record.epoch, position):
             raise ConnectionError(f"{self.member.name} answered {answer[:4]}, but {position:#x} was expected")
         self.state = answer.body

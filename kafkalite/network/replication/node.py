@@ -657,6 +657,11 @@ class ReplicationNode:
             return None
 
     def _answer_forwarded(self, connection: ReplicationConnection, greeting: Message) -> None:
+        """Handle a client's request that a follower has forwarded, and send the response.
+
+        The follower names the client's principal, so it must present the leader's token. If the token is wrong, or this
+        host no longer leads, there is no response.
+        """
         leader = self.leader
         handler = self.forwarded_handler
         if leader is None or handler is None or not hmac.compare_digest(greeting.json["token"], leader.token):

@@ -41,6 +41,7 @@ class Port:
         self._unauthenticated: dict[socket.socket, str] = {}
         """A duplicate of each socket, because TLS detaches the original, with the peer's address; oldest first."""
         self._closing: set[socket.socket] = set()
+        """The duplicates that were shut down, until their threads have noticed."""
         self._is_closed = threading.Event()
 
         listening.settimeout(POLL_SECONDS)
@@ -61,6 +62,7 @@ class Port:
     def _listen(self) -> None:
         while not self._is_closed.is_set():
             try:
+                # A socket must not get the descriptor of a closed stdin, stdout or stderr.
                 descriptors.fill_standard()
                 accepted, address = self._listening.accept()
                 self._admit(accepted, address[0])
@@ -92,6 +94,10 @@ class Port:
             duplicate.shutdown(socket.SHUT_RDWR)
 
     def _run(self, accepted: socket.socket, duplicate: socket.socket) -> None:
+        """Authenticate one connection, read its greeting, and serve it.
+
+        Until the greeting, `duplicate` lets other threads shut the connection down.
+        """
         with accepted, contextlib.ExitStack() as stack:
             try:
                 try:

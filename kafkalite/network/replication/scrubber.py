@@ -64,6 +64,7 @@ class Scrubber:
                 self._wakeup.clear()
 
     def _scrub(self, *, is_urgent: bool) -> None:
+        """Make one pass, and update `damage`. Unless it is urgent, it reads at most `BYTES_PER_SECOND`."""
         try:
             for size in verify(self._engine):
                 if self._is_closed:

@@ -46,8 +46,11 @@ _EXTENSIONS: Final = (
 
 class _Contexts(NamedTuple):
     for_clients: ssl.SSLContext
+    """For Kafka clients, which need no certificate."""
     accepting: ssl.SSLContext
+    """For connections from other hosts, which must have the secret."""
     connecting: ssl.SSLContext
+    """For connections to other hosts."""
 
 
 def _load_contexts(path: Path) -> _Contexts:

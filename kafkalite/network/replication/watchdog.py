@@ -53,6 +53,7 @@ class Watchdog:
         self._progress_at = clock.monotonic()
 
     def _stalled_seconds(self) -> float:
+        """Return how long no attempt has succeeded. Without an error, only the time since the last progress counts."""
         since = self._since
         if since is None:
             return 0.0
@@ -79,12 +80,14 @@ class Watchdog:
         self._thread.join()
 
     def _check_room(self) -> None:
+        """Raise `StoreFullError` while there is no room for the segment of `refused_bytes`."""
         if size := self.refused_bytes:
             if self._engine.space.room(Priority.APPEND) + self._engine.positions().spare_size < size:
                 raise StoreFullError(f"there is still no room for a segment of {size} bytes")
             self.refused_bytes = 0
 
     def _check_purge(self, is_cleaning: threading.Lock) -> None:
+        """Update `purged`, and start the cleaner if a purge is unfinished. `is_cleaning` is held while that runs."""
         requested, self.purged = purge.progress_of(self._engine)
         if requested <= self.purged:
             self._purge_at = 0.0
@@ -93,13 +96,14 @@ class Watchdog:
             cleaner_of(self._engine).start(then=is_cleaning.release)
 
     def _run(self) -> None:
+        """Make one attempt in each `CHECK_SECONDS`, and record its outcome in `_since` and `_error`."""
         is_cleaning = threading.Lock()
         last_transaction = 0
         checked_write_count = -1
         checks_left = 0  # how many more checks write to the disk
 
         while not self._closing.wait(CHECK_SECONDS):
-            is_in_doubt = self._since is not None
+            is_in_doubt = self._since is not None  # The previous attempt did not succeed.
             if not self._since:
                 self._since = clock.monotonic()
 
@@ -114,7 +118,7 @@ class Watchdog:
                     checks_left = CHECKS_AFTER_WORK
                 self._engine.check_disk(CHECK_SECONDS, writes=checks_left > 0)
                 self._check_room()
-            except StoreBusyError:
+            except StoreBusyError:  # The locks were not free. `_since` stays, so this becomes a stall if it lasts.
                 pass
             except StoreFullError:
                 self._error = "its disk or its store is full: free space, or delete records"

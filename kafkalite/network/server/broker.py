@@ -69,6 +69,7 @@ class Broker:
         self.threads = Threads(run_limited)
         self._changes = Changes(self.engine, self.engine.positions())
         self.watch = LogWatcher(lambda: self.engine.wakeup, asyncio.get_running_loop(), self._changed_logs)
+        """Wakes the requests that wait for a log to change."""
 
         self.topics = ServedTopics(store)
         self.authorizer = Authorizer(self.engine, settings["super_users"])
@@ -90,6 +91,7 @@ class Broker:
         self.request_count = 0
         self.counters = Counters()
         self.faults = Faults()
+        """The failures that a test has asked for."""
 
         self.engine.unseal()  # If a new era of the journal is due, it must begin before clients learn the epoch.
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
@@ -146,6 +148,7 @@ class Broker:
         calls = itertools.count()
 
         def check() -> bool:
+            # `until` calls this once before it waits, and then after each wake-up.
             is_woken = next(calls) > 0
             if self.can_read():
                 is_changed = has_changed()
@@ -153,6 +156,8 @@ class Broker:
                     return is_changed
             if is_woken:
                 return True
+            # Before the first wait, look in the journal for a change that no wake-up will report anymore.
+            # `interest.slots` has the awaited log ids, reduced with `ARMED_MASK`.
             changed_log_ids = Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
             return changed_log_ids is None or any(log_id & ARMED_MASK in interest.slots for log_id in changed_log_ids)
 

@@ -173,6 +173,7 @@ class ControlledServer:
         self._faults.clear()
 
     def _add(self, api: str, topic: str | None, times: int | None, **effect: Any) -> Fault:
+        """Add a fault for the next `times` requests of an API. `effect` has the other fields of `Fault`."""
         if api not in API_KEYS:
             raise ConfigError(f"api={api!r} is not valid: use one of {', '.join(API_KEYS)}")
         if topic is not None and (api not in TOPIC_APIS or not isinstance(topic, str)):

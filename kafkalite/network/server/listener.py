@@ -3,6 +3,8 @@
 The number of connections is limited by `max_connections` and by the descriptors (`limits.descriptors`). At the limit, a
 new connection replaces an unverified one, which has not logged in or has not sent anything. If there is none, it
 replaces the longest idle connection of the user and address that have the most, unless those are its own.
+
+A connection is *trusted* if it has logged in, or the store has no users.
 """
 
 import asyncio
@@ -43,6 +45,7 @@ class SocketListener:
         self._socket = listening
         self._broker = broker
         self._tls = tls
+        """Returns the TLS context for a new connection; None without TLS."""
         self._max_connections = min(broker.settings["max_connections"], descriptors().connections - LOGIN_SLOTS)
         if self._max_connections < broker.settings["max_connections"]:
             log().info("%s allows only %s connections", disk.OPEN_FILE_LIMIT, self._max_connections)
@@ -52,6 +55,7 @@ class SocketListener:
         self._streams: dict[asyncio.Task[None], RequestStream] = {}
         self._connections: set[ClientConnection] = set()
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
+        """All sockets, for `abandon`."""
         self._loop = asyncio.get_running_loop()
         self._sweep_due = self._loop.time() + SWEEP_SECONDS
         self._sweeper = self._loop.create_task(self._sweep())
@@ -98,7 +102,9 @@ class SocketListener:
             self._loop.add_reader(self._socket, self._accept)
 
     def _accept(self) -> None:
+        """Accept one client, and start its task if there is room. The event loop calls this when one is waiting."""
         try:
+            # A socket must not get the descriptor of a closed stdin, stdout or stderr.
             fill_standard()
             accepted, peer = self._socket.accept()
         except (BlockingIOError, ConnectionAbortedError):  # the client has disconnected

@@ -214,6 +214,7 @@ class Server:
             started.set_exception(error)
 
     async def _serve(self, listening: socket.socket, settings: dict[str, Any], started: "Future[None]") -> None:
+        """Serve until `_ending` is set. `started` tells the thread that created the server that it is listening."""
         self._loop = asyncio.get_running_loop()
         self._ending = asyncio.Event()
         versions = [

@@ -546,6 +546,7 @@ def _trim_oldest_segment(engine: Engine, log_id: int, end: int) -> bool:
         old_state.update(internal_logs.rows(log_id, bytes(published.read(engine, log_id, batch_row))))
 
     def current_records(snapshot: Snapshot, keys: Sequence[bytes]) -> list[tuple[bytes, bytes | None]]:
+        """Return the records of those keys whose values in the index are still the ones in `old_state`."""
         transaction = snapshot.lmdb_transaction
         current_rows = []
         for key in keys:

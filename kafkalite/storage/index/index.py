@@ -544,6 +544,7 @@ class Index:
         return isinstance(error, (lmdb.MapFullError, lmdb.MapResizedError)) and not is_free_within(self.copying, 0)
 
     def _copy(self, fd: int, target: Path) -> Positions:
+        """Copy the index to `fd`, again if another process has enlarged it. `target` is only used to explain errors."""
         while True:
             try:
                 # Holding `reading` for the whole copy would block this process's reads and flushes.
@@ -561,6 +562,7 @@ class Index:
                 raise StoreFailedError(self.map.failure or f"cannot copy the index {self.path}: {error}") from error
 
     def _copy_snapshot(self, fd: int) -> Positions:
+        """Write one snapshot of the index to `fd`, and return the journal's positions in that snapshot."""
         with self.begin() as owned:
             try:
                 # A container that opens the store during a long copy must not take this process for a stopped one.

@@ -370,6 +370,7 @@ class _Builder:
         self._write_frames(commit)
 
     def _write_frames(self, commit: list[SalvagedBatch]) -> None:
+        """Append the batches of one commit to the new journal, and advance its tail and its running checksum."""
         buffers: list[bytes | memoryview] = []
         start = self._tail
         durable = self._header.start

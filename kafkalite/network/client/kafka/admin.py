@@ -338,6 +338,7 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
 
 
 def _member(member: Any) -> GroupMember:
+    """Convert the library's description of a member. Its target assignment is reported as the current one."""
     topic_partitions = tuple(
         sorted(
             model.TopicPartition(assigned.topic, assigned.partition) for assigned in member.assignment.topic_partitions

@@ -159,6 +159,7 @@ class KafkaCluster:
         }
         self._settings["bootstrap.servers"] = hosts_of(target)
         self._admins: dict[int, AdminClient] = {}
+        """The admin client of each process, by `lifecycle.forks`: a forked child cannot use its parent's."""
         self._connection_error: KafkaError | None = None
         self.in_doubt: list[Any] = []
         """For `writer`: the clients whose transaction may or may not be committed."""
@@ -249,6 +250,7 @@ class KafkaCluster:
             raise
 
     def _connect(self, attempts: list[_Attempt]) -> None:
+        """Learn the cluster's id and brokers. `attempts` collects the clients that try, for the caller to destroy."""
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
         future = self._first_response(attempts, Deadline(seconds))
         if not future.done() or future.exception() is not None:

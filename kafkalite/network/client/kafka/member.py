@@ -17,6 +17,9 @@ for its records (`_FirstTurn`).
 While its buffer is full, the member does not poll, so the library's queue fills and it stops fetching. But the member
 must poll for callbacks, and for other partitions if it can deliver none of its records. Then it discards the newest
 records of a partition, which is *suspended*: not fetched until those records are the next to deliver.
+
+A *worker* is a member in a pool of processes, and has lower limits on its memory. `calls.allowance()` is the number of
+seconds that the application's current call may still wait for the cluster. `backend.Member` documents public methods.
 """
 
 import threading
@@ -138,8 +141,10 @@ class KafkaMember:
             topics.stable_bounds if settings["isolation_level"] == "read_committed" else topics.bounds
         )
         self._commits = settings["enable_auto_commit"]
+        """Whether auto-commit is on."""
         self._max_poll_records = settings["max_poll_records"]
         self._is_cooperative = protocol_settings.get("partition_assignment_strategy") not in ("range", "roundrobin")
+        """Whether an assignment lists only the added partitions, and not all of them."""
 
         self.owned: dict[PartitionKey, tuple[TopicState, int]] = {}
         self.positions: dict[PartitionKey, int] = {}
@@ -154,6 +159,7 @@ class KafkaMember:
         """The `ends` with which the caller last asked for records."""
 
         self._committed: dict[PartitionKey, int] = {}
+        """The offset that each partition was last known to have committed, or at which it started."""
         self._pending_starts: dict[PartitionKey, int] = {}
         """Starting offsets to commit. Until then a partition has no lag, and a restart at "latest" skips records."""
         self._next_commit = Deadline(settings["auto_commit_interval_ms"] / 1000)
@@ -169,8 +175,11 @@ class KafkaMember:
         """The memory of the records that were delivered since `_free_confirmed`."""
 
         self._topics: dict[str, TopicState] = {}
+        """Each topic as it was when the member began to read it, so that its id reveals a replacement."""
         self._names: tuple[str, ...] = ()
+        """The topics to which the library is subscribed."""
         self._applied_pauses: set[PartitionKey] = set()
+        """The partitions that are paused in the library. `paused` has those that the application has paused."""
         self._error: BaseException | None = None
         """A failure in a callback or an event, which the next `_fetch` raises."""
         self._corrupt: CorruptRecordError | None = None
@@ -190,9 +199,11 @@ class KafkaMember:
         self._poll_lock = threading.RLock()
         self._member_id = JOINING
         self._id_check = calls.Resumable()
+        """Continues a comparison of topic ids in a thread if the caller runs out of time."""
 
         self._consumer: Any = _new_consumer(cluster, topics, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
+        """Until then, `sync` waits for the member's first assignment."""
         self._subscribe()
         self._original = {
             (name, number) for name, topic in self._topics.items() for number in range(topic.partition_count)
@@ -246,6 +257,10 @@ class KafkaMember:
     # Rebalance callbacks, which the library calls in the polling thread
 
     def _on_assign(self, consumer: Any, partitions: list[TopicPartition]) -> None:
+        """Start new partitions at their starting offsets, and report them to the listener.
+
+        If the offsets cannot be looked up, the partitions go into `_unstarted`, for `_prepare_to_poll` to retry.
+        """
         if self._is_leaving:  # a client that is closing never answers a request for offsets
             return
         self.epoch += 1
@@ -323,6 +338,7 @@ class KafkaMember:
         }
 
     def _on_revoke(self, _: Any, partitions: list[TopicPartition]) -> None:
+        """Commit what is confirmed in partitions while they are still this member's, and then release them."""
         keys = [(partition.topic, partition.partition) for partition in partitions]
         if not self._is_leaving:
             with suppress(KafkaliteError):  # already reassigned
@@ -336,6 +352,10 @@ class KafkaMember:
         self._release(self._config.listener.on_lost, keys)
 
     def _release(self, report: Callable[[list[model.TopicPartition]], None], keys: list[PartitionKey]) -> None:
+        """Call the listener's `report` for partitions that were revoked or lost, and then forget their state.
+
+        The listener comes first, because it may still commit their positions.
+        """
         try:
             if keys and not self._is_leaving:
                 report(_names(keys))
@@ -491,6 +511,7 @@ class KafkaMember:
         return messages
 
     def _follow_leader(self) -> None:
+        """Make the library drop its connections to a replicated store's former leader, if there is a new one."""
         if self._names and self._cluster.follow_leader(self._consumer, (self._names[0], 0)):
             with suppress(KafkaliteError):  # the same for the library's connection to the coordinator
                 self._consumer.committed([TopicPartition(self._names[0], 0)], KICK_SECONDS)
@@ -525,6 +546,7 @@ class KafkaMember:
                     self._restart(self._catalog.get(topic.name))
 
     def _restart(self, topic: TopicState) -> None:
+        """Move the member's partitions to the log start offsets of `topic`, which has replaced one with its name."""
         numbers = [number for name, number in self.owned if name == topic.name and number < topic.partition_count]
         for number, (first, _) in self._catalog.stable_bounds(topic, numbers).items():
             key = topic.name, number
@@ -538,6 +560,7 @@ class KafkaMember:
             self._end_ids.pop(topic.name, None)
 
     def _handle_events(self, key: PartitionKey, events: Collection[Any]) -> None:
+        """Record a partition's end, or keep an error for `_fetch` to raise. Events are messages with an `error()`."""
         for event in events:
             error: KafkaError = event.error()
             if error.code() == client_code("PARTITION_EOF"):
@@ -603,6 +626,7 @@ class KafkaMember:
             self._subscribe()
         self._end_ids = {topic.name: topic.topic_id for topic in topics}
         known = self._original | self.owned.keys()
+        # An unknown last partition may have been added since the member joined.
         if any((topic.name, topic.partition_count - 1) not in known for topic in topics):
             with suppress(KafkaliteError):  # in a classic group, only new metadata starts the rebalance
                 self._consumer.list_topics(timeout=JOIN_SECONDS)
@@ -625,6 +649,7 @@ class KafkaMember:
             if not deadline.passed():
                 raise
 
+        # A short timeout is extended until new partitions have responded, or it would end a read that has records.
         is_starting = not self._first_fetch.passed() and not self._has_fetched_all() and calls.allowance() > 0
         if deadline.passed() and self._has_tried and not is_starting:
             if self._first_turn is not None and self._buffer.total_count():  # any records are better than none
@@ -697,6 +722,7 @@ class KafkaMember:
         if self._delivered_bytes > READ_AHEAD_BYTES:
             self._free_confirmed()
 
+        # The buffer keeps count of its memory, so the records need not be measured again.
         bytes_before = self._buffer.total_bytes
         taken = self._buffer.take(partition, max_records, self._deliverable_end(partition, ends))
         taken_bytes = bytes_before - self._buffer.total_bytes
@@ -731,6 +757,7 @@ class KafkaMember:
     def _buffered_backlogs(
         self, ends: Mapping[PartitionKey, int] | None, max_records: int
     ) -> dict[PartitionKey, Backlog]:
+        """Return how many records each ready partition has buffered, and whether that batch cannot grow."""
         backlogs = {}
         for key in self._buffer:
             if self._is_ready(key, ends):
@@ -807,6 +834,7 @@ class KafkaMember:
         self._apply_seeks()
 
     def _apply_seeks(self) -> None:
+        """Seek the partitions in `_moving` that are being fetched. One that is not started yet stays for later."""
         for key in self._moving.keys() - self._suspended - self._applied_pauses:
             try:
                 self._consumer.seek(TopicPartition(*key, self._moving[key]))
@@ -957,6 +985,7 @@ class KafkaMember:
 def _new_consumer(
     cluster: KafkaCluster, topics: Topics, config: MemberConfig, protocol_settings: dict[str, Any]
 ) -> ConsumerClient:
+    """Create the library's consumer. It reports the ends of partitions, and commits nothing by itself."""
     settings = config.settings
     values = {name: settings[name] for name in ("client_id", "isolation_level")} | protocol_settings
     if settings["group_instance_id"] is not None:

@@ -7,6 +7,9 @@ nothing more: the last offsets may be those of control records. A *run* is a seq
 The client library would continue at its offset in whatever log the topic's name refers to now. So the reader compares
 the topic's id before it delivers records. After a lost connection it also fetches the last record of each partition
 again, and compares it: a restored backup has the same id, and reuses offsets.
+
+A `Source` is a topic with the ranges to read. `calls.allowance()` is the number of seconds that the application's
+current call may still wait for the cluster.
 """
 
 from collections import defaultdict, deque
@@ -73,6 +76,7 @@ def run_of(source: Source, partition: int, messages: Sequence[Any]) -> Fetched:
 
 
 def _headers(messages: Sequence[Any]) -> list[HeaderTuple]:
+    """Return the headers of each message. Raises `CorruptRecordError` for a name that is not UTF-8."""
     column: list[HeaderTuple] = []
     try:
         # The library returns a result together with its error. Only a call from C is sure to raise it immediately.
@@ -152,6 +156,7 @@ class KafkaReader:
         self._forks = lifecycle.forks
         self._follow = follow
         self._wait = wait
+        """asyncio's replacement for sleeping, which raises if the task was canceled. None for a blocking reader."""
         self._sources = {source.topic.name: source for source in sources}
         self._unfinished: dict[PartitionKey, tuple[int, int | None]] = {
             (source.topic.name, span.partition): (span.start, span.end)
@@ -171,6 +176,7 @@ class KafkaReader:
         self._needs_id_check = False
         """Whether records were fetched since the last one was delivered."""
         self._id_check = calls.Resumable()
+        """Continues a comparison of topic ids in a thread if the caller runs out of time."""
         self._last: dict[PartitionKey, Any] = {}
         """The last message that was fetched of each partition."""
         self._unverified: set[PartitionKey] = set()
@@ -183,12 +189,13 @@ class KafkaReader:
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         if self._follow:
             deadline = Deadline(timeout)
+            # This repeats `_fill` while the cluster is down, and raises StopIteration at the deadline.
             calls.following(deadline, self._fill, deadline)
         else:
             self._fill(Deadline(None))
         try:
             decoded = decode(self._runs[0])
-        except KafkaliteError:
+        except KafkaliteError:  # The next call skips a run that cannot be decoded, but repeats an interrupted one.
             self._runs.popleft()
             raise
         self._runs.popleft()
@@ -233,6 +240,7 @@ class KafkaReader:
         return self._reached.issuperset(self._unfinished) or clock.monotonic() - self._received_at > CALL_SECONDS
 
     def _start(self) -> ConsumerClient:
+        """Create the consumer, at the first read and again after a lost connection, and assign it the partitions."""
         starts = self._starts()
         codes: set[int] = set()  # The callback refers to the set, so that the client does not keep this reader alive.
         self._codes = codes
@@ -255,6 +263,10 @@ class KafkaReader:
             self._consumer = None
 
     def _fetch(self, consumer: ConsumerClient, seconds: float) -> None:
+        """Poll for at most `seconds`, and add the records to `_runs`. Raises the first error of a partition.
+
+        After a lost connection it closes the consumer instead, and `_fill` starts another one.
+        """
         messages = list(chain.from_iterable(read_ahead(partial(fetched, consumer), READ_AHEAD_RECORDS, seconds)))
         if messages:
             self._received_at = clock.monotonic()
@@ -413,6 +425,7 @@ class TableReader:
 
     def __init__(self, cluster: KafkaCluster, topics: Topics, source: Source) -> None:
         self._latest: dict[int, dict[bytes, tuple[Any, ...]]] = {}
+        """By partition and key: the fields of the latest record, in the order of `Columns`."""
         partitions = range(topics.current(source.topic).partition_count)
         starts: dict[int, int] = {}
 
@@ -439,6 +452,7 @@ class TableReader:
         self._latest.clear()
 
     def _add(self, fetched: Fetched) -> None:
+        """Keep each record as the latest one of its key. A tombstone removes the key."""
         latest = self._latest.setdefault(fetched.partition, {})
         columns = fetched.columns
         rows = zip(*columns, strict=True)

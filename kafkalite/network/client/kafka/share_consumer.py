@@ -41,6 +41,7 @@ TYPES: Final = {
 _INSTEAD: Final = "or keep the queue in a kafkalite store or server"
 
 _RecordKey = tuple[str, int, int]
+"""A topic, a partition and an offset."""
 
 
 @translated
@@ -87,6 +88,7 @@ class KafkaShareMember:
             return {}
 
     def _check_limits(self) -> None:
+        """Raise `UnsupportedError` unless the member's limits equal the broker's. A client cannot choose its own."""
         config = self._config
         entries = self._group_configs()
         for name, setting in (("max_delivery_count", DELIVERY_LIMIT), ("acquire_timeout_ms", LOCK_DURATION)):
@@ -106,6 +108,7 @@ class KafkaShareMember:
                 )
 
     def _configure_group(self) -> None:
+        """Set those of `GROUP_CONFIGS` that the group does not have yet, and wait until a broker shows them."""
         entries = self._group_configs()
         changes = {
             name: value
@@ -153,6 +156,11 @@ class KafkaShareMember:
                     consumer.close()
 
     def _acknowledge(self, consumer: ShareConsumer, exchange: Exchange) -> None:
+        """Send an exchange's acknowledgements, and record in it which of them were refused.
+
+        Kafka has no RETURN, so returned records go back to the front of the buffer. A record is *archived*, and never
+        delivered again, if it is rejected, or released after its last allowed delivery.
+        """
         sent: list[tuple[TopicPartition, Acknowledgement]] = []
         archived: dict[TopicPartition, int] = {}
         returned: dict[_RecordKey, Any] = {}

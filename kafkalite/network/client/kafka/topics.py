@@ -82,6 +82,7 @@ class KafkaTopics:
         return describe_settings(self._cluster, self._connection, topic.name)
 
     def _describe(self, name: str, *, needs_settings: bool) -> TopicState:
+        """Look up a topic. Unless it `needs_settings`, a user who may not see them gets the defaults."""
         try:
             description = self._cluster.request(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
         except UnknownTopicError as error:
@@ -96,6 +97,7 @@ class KafkaTopics:
                 raise
             entries = {}
 
+        # This is the form of a topic in a store's catalog. `logs` says that the log ids are the partition numbers.
         value = {
             "id": topic_id_of(description),
             "created_ms": 0,
@@ -181,6 +183,10 @@ class KafkaTopics:
 def _list_offsets(
     cluster: KafkaCluster, topic: TopicState, partitions: Sequence[int], timestamp_ms: int, is_committed: bool
 ) -> dict[int, int]:
+    """Return each partition's offset for a timestamp, `EARLIEST` or `LATEST`; `NO_RECORD` if no record is that late.
+
+    With `is_committed`, a partition ends at its last stable offset.
+    """
     ends = {LATEST: OffsetSpec.latest(), EARLIEST: OffsetSpec.earliest()}
     spec = ends[timestamp_ms] if timestamp_ms in ends else OffsetSpec.for_timestamp(timestamp_ms)
     isolation = IsolationLevel.READ_COMMITTED if is_committed else IsolationLevel.READ_UNCOMMITTED

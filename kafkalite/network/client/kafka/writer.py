@@ -68,6 +68,7 @@ class _Sent:
         self.errors: list[KafkaError] = []
         self.timestamp_ms = -1
         self.produced = 0
+        """How many records were passed to the client, including those that it refused."""
 
     def on_delivery(self, error: KafkaError | None, message: Any) -> None:
         if error is None:
@@ -105,12 +106,16 @@ class _Client:
         self.producer = cluster.client(ProducerClient, **client_settings)
         self._outage = cluster.outage
         self.forks = lifecycle.forks
+        """The fork count when the client was created. A forked child has a higher one, and must not use the client."""
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
         self.is_fenced = False
+        """Whether another producer has claimed its transactional id."""
         self.resolving = threading.Lock()
+        """Held while a thread ends this client's transaction that is in doubt."""
         self._batch_size: int = settings["batch_size"]
         self._limiting = threading.Lock()
+        """Held while records go to a topic whose `max_message_bytes` a full batch of the client would exceed."""
 
     def send(self, appends: Sequence[_Sent]) -> None:
         """Produce records, and wait for all their delivery reports."""
@@ -198,6 +203,7 @@ class _Client:
         self.is_broken = True
 
     def _wait(self, appends: Sequence[_Sent]) -> None:
+        """Wait until each produced record of these appends has its delivery report. Log an outage if that is slow."""
         stall = Deadline(STALL_SECONDS)
         for sent in appends:
             while not sent.is_done():
@@ -209,6 +215,7 @@ class _Client:
                 self._outage.end()
 
     def _poll(self) -> None:
+        """Send the queued records, and run the callbacks of the delivery reports that arrive within `POLL_SECONDS`."""
         try:
             self.producer.flush(POLL_SECONDS)
         except KafkaException:  # a fatal error is raised once, by any call; the records still get their reports
@@ -278,6 +285,7 @@ class TransactionalClients:
         return any(map(self._is_fenced, self._idle))
 
     def _new(self) -> _Client:
+        """Create a client that is ready for transactions. That fences the earlier clients with its transactional id."""
         client = _Client(self._cluster, self._settings, self._name or f"kafkalite-{disk.random_bytes(16).hex()}")
         try:
             client.producer.init_transactions(self._settings["max_block_ms"] / 1000)
@@ -301,6 +309,7 @@ class KafkaWriter:
         self._client: _Client | None = None
         self._has_claimed = False
         self._templates: dict[str, bytes] = {}
+        """By group id: the metadata of a consumer that has not joined; see `_metadata`."""
 
     def max_commit_bytes(self) -> int:
         return int(SETTINGS["store"]["max_commit_bytes"].default)
@@ -354,6 +363,7 @@ class KafkaWriter:
                     commit.is_done = True
 
     def _produce(self, commits: Sequence[Commit]) -> None:
+        """Send commits without a transaction, and store each one's outcome in it. One may be stored only in part."""
         prepared: list[tuple[Commit, list[_Sent]]] = []
         for commit in commits:
             try:
@@ -377,6 +387,7 @@ class KafkaWriter:
             _finish(commit, appends)
 
     def _error(self, appends: Sequence[_Sent]) -> KafkaliteError | None:
+        """Return the error that best explains why these appends failed, or None if all records were delivered."""
         errors = [(sent, error) for sent in appends for error in sent.errors]
         if not errors:
             return None
@@ -412,6 +423,11 @@ class KafkaWriter:
             self._await_visible(appends)
 
     def _transact(self, commit: Commit, appends: Sequence[_Sent], deadline: Deadline, client: _Client) -> None:
+        """Run one Kafka transaction with a commit's records and offsets.
+
+        A failure aborts it, unless it may have been committed. Then it is in doubt, and `OutcomeUnknownError` is
+        raised, or is the cause of the interrupt that is raised.
+        """
         is_committing = False
         try:
             client.producer.begin_transaction()
@@ -455,6 +471,7 @@ class KafkaWriter:
         return error
 
     def _send_offsets(self, client: _Client, commit: Commit, deadline: Deadline) -> None:
+        """Add the offsets from `Transaction.send_offsets`, and a member's own, to the open transaction."""
         what = f"{self._cluster.name}: committing offsets in a transaction"
         for sent in commit.group_offsets:
             offsets = [

@@ -29,6 +29,10 @@ def batches_of(appends: Sequence[Append], room: int = 0) -> tuple[list[CommitBat
 
 
 def _parts(append: Append, *, decompress: bool) -> Iterator[CommitBatch]:
+    """Yield an append's records in batches that fit the topic's limit.
+
+    `expected` is the end offset that the partition must have. `schedule_ids` has an id for each scheduled record.
+    """
     log_id, batch, topic, expected, schedule_ids, _ = append
     assert topic is not None, "a client appends only to topics"
     if expected is not None and not 0 <= expected <= MAX_OFFSET:

@@ -448,6 +448,7 @@ def _refuse_deposed(link: BrokerLink, leader_epochs: Iterable[int]) -> None:
 
 
 def _group(sent: GroupOffsets) -> CommitGroup:
+    """Convert the offsets of `Transaction.send_offsets` to the form of the Commit API."""
     if any(len(text.encode(errors="replace")) > MAX_STRING_SIZE for text in sent.metadata.values()):
         raise ConfigError(f"the metadata of an offset is too long: use at most {MAX_STRING_SIZE} bytes")
     offsets = [
@@ -465,6 +466,7 @@ def _group(sent: GroupOffsets) -> CommitGroup:
 
 
 def _member_group(own: MemberOffsets) -> CommitGroup:
+    """Convert the offsets of a member's own partitions. With `is_owner`, the server checks that it still has them."""
     member = own.member
     offsets = []
     for key, offset in own.offsets.items():

@@ -73,6 +73,7 @@ class ServerShareMember:
         Retries(self._connection, DEFAULT_TIMEOUT).run(self._join)
 
     def _join(self, deadline: Deadline) -> None:
+        """Open the member's own link to the leader, and join on it. The server chooses the member id."""
         link = self._connection.open_leader(deadline)
         self._link = link
         try:
@@ -104,6 +105,7 @@ class ServerShareMember:
                 self._attempt(exchange, retries.deadline)
                 self._outage = None
                 return
+            # `retries` has suppressed the error of a lost link or leader.
             if self._outage is None:
                 self._outage = retries
             self._lose_locks(exchange)
@@ -112,6 +114,11 @@ class ServerShareMember:
                 self._disconnect()
 
     def _attempt(self, exchange: Exchange, deadline: Deadline) -> None:
+        """Send an exchange on the member's link, and store the outcome in it.
+
+        Without a link, the earlier locks are lost, and the member joins again only if it needs records. Being fenced
+        is raised as `NotLeaderError`, which `exchange` handles like a lost link.
+        """
         if self._link is None:
             self._lose_locks(exchange)
             if exchange.max_records:
@@ -149,6 +156,7 @@ class ServerShareMember:
             raise failure
 
     def _apply(self, response: ShareResponse, exchange: Exchange, until_ms: int) -> None:
+        """Copy a response's outcome into the exchange. `until_ms` is when the locks of its records expire."""
         if response.is_acknowledged:
             exchange.is_acknowledged = True
         exchange.archived_count += response.archived_count
@@ -164,6 +172,7 @@ class ServerShareMember:
 
     @staticmethod
     def _lose_locks(exchange: Exchange) -> None:
+        """Report that the member no longer holds any records, and that unconfirmed acknowledgements are refused."""
         exchange.has_lost_locks = True
         if not exchange.is_acknowledged:
             exchange.is_acknowledged = True
@@ -250,6 +259,7 @@ def _numbers(ends: ShareEnds) -> list[PartitionNumber] | None:
 
 
 def _ranges(exchange: Exchange) -> list[OffsetRange]:
+    """Return an exchange's acknowledgements in the form of the Share API."""
     return [
         OffsetRange(
             topic=topic,
@@ -266,6 +276,7 @@ def _ranges(exchange: Exchange) -> list[OffsetRange]:
 
 
 def _described(state: PartitionState) -> dict[str, Any]:
+    """Convert a partition's state to the form that `ShareGroup.describe` returns."""
     spans = []
     for span in state.spans:
         described = {"first": span.first, "last": span.last, "state": span.state, "deliveries": span.deliveries}

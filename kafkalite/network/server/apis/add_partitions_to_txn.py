@@ -39,6 +39,7 @@ def add_partitions_to_txn(request: AddPartitionsToTxnRequest, call: Call) -> Add
 
 
 def _add(request: AddPartitionsToTxnRequest, call: Call) -> dict[TopicPartition, int]:
+    """Add the partitions, and return the error code of each."""
     requested = [
         TopicPartition(topic.name, number) for topic in request.v3_and_below_topics for number in topic.partitions
     ]

@@ -45,9 +45,11 @@ class Method(NamedTuple):
     """How the server runs a protocol method. Both functions take the `Call`, and then the method's arguments."""
 
     declaration: Callable[..., object]
+    """The method of the backend protocol. Its name and annotations define the encoding."""
     authorize: Callable[..., None]
     """Raises `RefusalError` unless the client is authorized. It gets a topic as a `TopicReference`."""
     pool: str
+    """The thread pool that runs it."""
     handler: Callable[..., object]
     """Returns the method's result. It gets a topic as a `TopicState`."""
 
@@ -71,6 +73,10 @@ async def admin(request: AdminRequest, call: Call) -> AdminResponse:
 
 
 def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
+    """Decode the arguments, authorize the client, call the handler, and return the encoded result.
+
+    A method that changes a topic returns the topic's new state, so that the client can update its own.
+    """
     if method is None:
         raise UnsupportedError(f"this server does not have the method {repr(request.method)[:MAX_QUOTED]}: upgrade it")
 
@@ -90,6 +96,7 @@ def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
 
 
 def _described(call: Call, topic: TopicState) -> TopicDescription:
+    """Describe a topic. A client without DESCRIBE_CONFIGS sees only the public settings."""
     sees_all = call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS")
     names = topic.settings if sees_all else _PUBLIC_SETTINGS
     settings = {name: topic.settings[name] for name in names}
@@ -107,6 +114,7 @@ def _needs(operation: AclOperation, kind: ResourceType) -> Callable[..., None]:
             call.check(kind, operation=operation)
             return
 
+        # The first argument is one name or topic, or a list of them.
         resources = arguments[0] if isinstance(arguments[0], list) else arguments[:1]
         for resource in resources:
             name = resource.name if isinstance(resource, TopicReference) else resource
@@ -152,6 +160,7 @@ def _may_write(call: Call, *_: object) -> None:
 
 
 def _public(call: Call, topic: TopicState) -> Topic[Any, Any]:
+    """Return a topic as the store's public API has it, whose methods validate their arguments."""
     return call.broker.store.topic(topic.name, create=False)
 
 
@@ -161,6 +170,7 @@ def _topic_names(call: Call) -> list[str]:
 
 
 def _create_topic(call: Call, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
+    """Create a topic, or return the existing one. With `partitions=None`, it has one until a client chooses."""
     check_name(name)
     with contextlib.suppress(UnknownTopicError):
         existing = call.broker.topics.find(name)
@@ -194,6 +204,7 @@ def _delete_records(call: Call, topic: TopicState, before: Mapping[int, int]) ->
 
 
 def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the next page of a topic's scheduled records, after the row key `after`."""
     queue = delayed.queue_of(topic)
     return delayed.page(call.broker.engine, queue, after[: len(queue) + SUFFIX.size])
 
@@ -252,6 +263,8 @@ def _brokers(call: Call) -> list[BrokerInfo]:
 
 
 def _policy(call: Call, known_epoch: int) -> AccessPolicy:
+    """Return whether clients must log in, and the ACLs. These are omitted if the catalog is at `known_epoch`."""
+
     def read(snapshot: Snapshot) -> AccessPolicy:
         epoch = snapshot.positions.catalog
         requires_login = call.broker.authorizer.had_users or bool(first_credentials(snapshot, 1))

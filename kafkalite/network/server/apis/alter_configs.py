@@ -80,6 +80,7 @@ def alter_all(alterations: Sequence[Alteration], validate_only: bool, call: Call
 
 
 def _check_request(alteration: Alteration, count: int) -> None:
+    """Refuse a malformed alteration. `count` is how often the request names its resource."""
     if count > 1 or len({change.name for change in alteration.changes}) < len(alteration.changes):
         raise InvalidRequestError("the request names this resource, or one of its settings, twice: name each once")
     if alteration.kind == configs.TOPIC and not alteration.name:

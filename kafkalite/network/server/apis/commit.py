@@ -71,6 +71,7 @@ from kafkalite.system import clock
 from kafkalite.system.loop.threads import READS, SCANS
 
 FindTopic = Callable[[str, bytes, AclOperation], TopicState]
+"""Returns a topic by its name and id, if the client may perform the operation on it. Raises otherwise."""
 _VALIDATION_ERRORS = (
     InvalidRecordError,
     InvalidTimestampError,
@@ -140,6 +141,7 @@ def _is_read_only(pending: PendingCommit) -> bool:
 
 
 def _verify_leadership(commits: list[PendingCommit], call: Call) -> None:
+    """Mark these commits as not tried if this broker may no longer be the leader."""
     try:
         call.broker.verify_leadership()
     except NotLeaderError as error:
@@ -149,6 +151,10 @@ def _verify_leadership(commits: list[PendingCommit], call: Call) -> None:
 
 
 def _prepare_all(request: CommitRequest, call: Call, budget: Budget) -> list[PendingCommit]:
+    """Authorize and validate a request's commits. Each has its appends afterward, or an error.
+
+    Those after a commit that is too large are not tried: the client sends that one again, and they must follow it.
+    """
     if len(request.commits) > MAX_COMMITS:
         raise InvalidRequestError(f"a request has {len(request.commits)} commits: send at most {MAX_COMMITS}")
 
@@ -353,6 +359,7 @@ def _schedule_ids(batch: CommitBatch, count: int) -> Sequence[bytes]:
 
 
 def _result(pending: PendingCommit, call: Call) -> CommitResult:
+    """Return a commit's result. A repeat reports the timestamps that its earlier attempt has stored."""
     if pending.error is not None:
         return CommitResult(status=pending.status, failure=failure_of(pending.error, call))
     if pending.is_repeat:

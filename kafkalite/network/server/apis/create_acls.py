@@ -46,6 +46,7 @@ def _result(outcome: Acl | KafkaliteError) -> AclCreationResult:
 
 
 def _acl(creation: AclCreation, call: Call) -> Acl | KafkaliteError:
+    """Return the requested ACL, or the error if the client is not authorized or the ACL is not valid."""
     try:
         call.check("CLUSTER")
         acl = Acl(

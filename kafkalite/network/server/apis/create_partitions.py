@@ -36,6 +36,7 @@ def create_partitions(request: CreatePartitionsRequest, call: Call) -> CreatePar
 def _outcome(
     topic: CreatePartitionsTopic, call: Call, budget: PartitionBudget, repeated: set[str], *, validate_only: bool
 ) -> CreatePartitionsTopicResult:
+    """Add partitions to one topic. `budget` limits how many the request adds, and `repeated` has duplicate names."""
     try:
         if topic.name in repeated:
             raise duplicate_topic_error(topic.name)

@@ -70,6 +70,7 @@ def _check_name(name: str, accepted: Collection[str], call: Call) -> None:
 
 
 def _create(topic: CreatableTopic, call: Call, budget: PartitionBudget, *, validate_only: bool) -> CreatableTopicResult:
+    """Create one topic, and describe it. `budget` limits how many partitions the request creates."""
     brokers = call.brokers.addresses.keys()
     partitions = _partitions(topic, call.broker.settings["num_partitions"], brokers)
     settings = _settings(topic)

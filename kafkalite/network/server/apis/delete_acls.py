@@ -28,6 +28,7 @@ def delete_acls(request: DeleteAclsRequest, call: Call) -> DeleteAclsResponse:
 
 
 def _deleted(deletion: DeleteAclsFilter, call: Call) -> DeleteAclsFilterResult:
+    """Delete the ACLs that match one filter, and return them, or the error."""
     try:
         call.check("CLUSTER")
         is_chosen = acl_filter(deletion)

@@ -61,6 +61,7 @@ def _described(group_id: str, groups: ClassicGroups, call: Call) -> DescribedGro
         if info.type == "Share" or all(kafka_host(member) != LOCAL_HOST for member in info.members):
             raise GroupNotFoundError(f"the group {group_id!r} is not a classic group: use {info.type}GroupDescribe")
     except KafkaliteError as error:
+        # Older versions report a missing group as Dead, without an error.
         is_just_dead = call.version < FIRST_WITH_NOT_FOUND and isinstance(error, GroupNotFoundError)
         code = 0 if is_just_dead else code_of(error)
         return DescribedGroup(
@@ -100,6 +101,7 @@ def _classic(group: ClassicGroup) -> DescribedGroup:
 
 
 def _embedded(info: GroupInfo, call: Call) -> DescribedGroup:
+    """Describe a consumer group that has embedded members in the form of a classic group."""
     members = [
         DescribedGroupMember(
             member_id=member.member_id,

@@ -56,6 +56,7 @@ def _partition(name: str, number: int, call: Call) -> PartitionResponse:
 
 
 def _producer(producer_id: int, state: StoredProducerState, first_offsets: Mapping[int, int]) -> ProducerState:
+    """Describe a producer. `first_offsets` has, by producer id, where each open transaction begins in the partition."""
     last_sequence = NO_SEQUENCE
     if state.batches:
         _, last_sequence, _ = state.batches[-1]

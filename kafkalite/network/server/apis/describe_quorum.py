@@ -52,6 +52,7 @@ def describe_quorum(request: DescribeQuorumRequest, call: Call) -> DescribeQuoru
 
 
 def _partition(name: str, number: int, end: int, brokers: Brokers) -> QuorumPartition:
+    """Describe the quorum of the metadata partition. `end` is the catalog's high watermark."""
     if (name, number) != (METADATA, 0):
         return QuorumPartition(
             partition_index=number,

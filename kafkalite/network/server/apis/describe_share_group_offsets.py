@@ -67,6 +67,10 @@ def _described(group: RequestGroup, call: Call) -> ResponseGroup:
 def _topic(
     group_id: str, known: Mapping[int, GroupPartition], name: str, numbers: Sequence[int], call: Call
 ) -> ResponseTopic:
+    """Describe a topic's partitions `numbers`. `known` has the group's progress, by partition.
+
+    A partition in which the group has stored no state yet has no start offset and no lag.
+    """
     topic_id = NO_UUID
     code = 0
     message = None

@@ -117,6 +117,7 @@ async def _read_in_thread(request: FetchRequest, call: Call) -> _ReadResult:
 
 
 def _read(request: FetchRequest, call: Call, max_bytes: int) -> _ReadResult:
+    """Read all requested partitions once, without waiting for records."""
     broker = call.broker
     positions = broker.engine.positions()
     entries = [entry for topic in request.topics for entry in _fetch_ranges(call, topic)]
@@ -191,6 +192,7 @@ async def _wait_for_change(broker: Broker, result: _ReadResult, deadline: Deadli
 
 
 def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:
+    """Describe one partition: its batches and bounds, or its error code if `outcome` is a number."""
     if isinstance(outcome, int):
         is_null = outcome in (ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.UNKNOWN_LEADER_EPOCH)
         return PartitionData(

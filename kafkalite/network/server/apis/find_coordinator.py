@@ -50,5 +50,6 @@ def _found(key_type: int, key: str, brokers: Brokers, call: Call) -> Coordinator
         call.check(KINDS[key_type], key)
     except RefusalError as error:
         return Coordinator(key=key, node_id=-1, host="", port=-1, error_code=error.kafka_code, error_message=str(error))
+    # The host is empty while there is no leader.
     code = 0 if host else ErrorCode.COORDINATOR_NOT_AVAILABLE
     return Coordinator(key=key, node_id=brokers.leader, host=host, port=port, error_code=code, error_message=None)

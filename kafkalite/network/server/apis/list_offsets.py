@@ -39,6 +39,7 @@ FIRST_VERSIONS: Final = {
 """The special timestamps, and the versions that introduced them."""
 READ_COMMITTED: Final = 1
 BOUNDS: Final = (EARLIEST, LATEST, EARLIEST_LOCAL, LATEST_REMOTE, EARLIEST_PENDING_UPLOAD)
+"""The special timestamps that need no search."""
 MAX_SEARCH_SECONDS: Final = 5.0
 """CPU time for searches by timestamp, each of which decodes a batch. The client retries the other partitions."""
 
@@ -81,6 +82,7 @@ def _list(request: ListOffsetsRequest, call: Call) -> ListOffsetsResponse:
 def _list_partition(
     name: str, requested: ListOffsetsPartition, call: Call, reads_committed: bool, cpu_end: float
 ) -> ListOffsetsPartitionResponse:
+    """Look up one offset. A search by timestamp is refused once the thread's CPU time has passed `cpu_end`."""
     number = requested.partition_index
     timestamp_ms = requested.timestamp
     code = epoch_error_code(requested.current_leader_epoch, call.broker.leader_epoch)

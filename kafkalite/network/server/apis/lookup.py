@@ -33,7 +33,10 @@ async def lookup(request: LookupRequest, call: Call) -> LookupResponse:
 
 
 def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
+    """Return the first page of a key's records in the partition that the client has chosen."""
     topic = authorized_topic(call, request.name, request.topic_id)
+    # The response has the partition count as of the read, so that the client can tell whether it chose the right
+    # partition. `history` may call `partition_of` several times, the last time with the topic that it reads.
     counts = []
 
     def partition_of(_: bytes) -> int:

@@ -79,6 +79,11 @@ async def metadata(request: MetadataRequest, call: Call) -> MetadataResponse:
 
 
 async def _topics_with_new_ones(request: MetadataRequest, call: Call) -> Sequence[MetadataResponseTopic]:
+    """Describe the topics, create the missing ones, and describe them again.
+
+    `_find` marks a topic that should be created with LEADER_NOT_AVAILABLE. If creating takes too long, the client
+    gets that code, and retries.
+    """
     topics = await call.run(_topics, request, call, {})
     missing = [topic.name for topic in topics if topic.name and topic.error_code == ErrorCode.LEADER_NOT_AVAILABLE]
     del missing[MAX_CREATED_TOPICS:]
@@ -114,6 +119,7 @@ def _create(names: Sequence[str], call: Call) -> dict[str, KafkaliteError]:
 def _topics(
     request: MetadataRequest, call: Call, errors: Mapping[str, KafkaliteError]
 ) -> Sequence[MetadataResponseTopic]:
+    """Describe the requested topics, or all that the client may see. `errors` has those that could not be created."""
     brokers = call.brokers
 
     def operations(topic: TopicState) -> int:
@@ -122,10 +128,12 @@ def _topics(
         return call.authorized_operations("TOPIC", topic.name, topic.epoch)
 
     named = request.topics
+    # Version 0 has no null array, and asks for all topics with an empty one.
     if named is None or (not named and not call.version):
         allowed = [topic for topic in call.broker.topics.all() if call.allows("TOPIC", topic.name, epoch=topic.epoch)]
         if call.injection is None and sum(topic.partition_count for topic in allowed) <= MAX_LISTED_PARTITIONS:
             return [_described(topic, brokers, operations(topic)) for topic in allowed]
+        # The loop below applies the limit on partitions, and a test's faults (`injection`), to each topic.
         named = [MetadataRequestTopic(name=topic.name) for topic in allowed]
 
     may_create = request.allow_auto_topic_creation and call.broker.settings["auto_create_topics_enable"]

@@ -79,6 +79,10 @@ def _group(
     member_id: str | None = None,
     epoch: int = -1,
 ) -> OffsetFetchResponseGroup:
+    """Return one group's offsets. `is_stable` is the request's `require_stable`.
+
+    A member of a consumer group sends its `member_id` and `epoch`, and is refused if that epoch is stale.
+    """
     try:
         call.check("GROUP", group_id)
         call.broker.check_is_coordinator()

@@ -233,6 +233,7 @@ def _reached_log(batch: ProducedBatch, outcome: Appended | KafkaliteError) -> bo
 
 
 def _partition(partition: int, outcome: Appended | KafkaliteError, start: int, call: Call) -> PartitionProduceResponse:
+    """Describe one batch's outcome. `start` is the log start offset, or -1 if the batch did not reach its log."""
     if isinstance(outcome, Appended):
         return PartitionProduceResponse(
             index=partition,

@@ -2,6 +2,9 @@
 
 A connection has at most one member, and closing it releases the member's records. Permissions are checked in every
 request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.
+
+An *exchange* writes a member's acknowledgements, and then acquires records for it. A *dead letter* is the copy of a
+record that could not be processed. The *ends* are the offsets at which a read stops.
 """
 
 from collections.abc import Mapping
@@ -140,6 +143,7 @@ def _timeout(request: ShareRequest) -> float:
 
 
 async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
+    """Run an exchange in a thread. The connection then stays open for as long as the member's locks last."""
     member = _attached(request, call).member
     groups = call.broker.share_groups
     max_bytes = call.max_fetch_bytes(MAX_BYTES)
@@ -152,6 +156,7 @@ async def _exchange(request: ShareRequest, call: Call) -> ShareResponse:
 
 
 def _run_exchange(member: LocalShareMember, request: ShareRequest, call: Call, max_bytes: int) -> ShareResponse:
+    """Run an exchange. After an error, the response still reports what was acknowledged and acquired before it."""
     max_records = min(max(request.max_records, 0), MAX_RECORDS)
     if request.is_last:
         max_records = 0
@@ -182,6 +187,7 @@ def _run_exchange(member: LocalShareMember, request: ShareRequest, call: Call, m
 
 
 def _acknowledgements(request: ShareRequest) -> dict[TopicPartition, list[Acknowledgement]]:
+    """Validate a request's acknowledgements, and return them by partition."""
     if len(request.acknowledgements) > MAX_ACKNOWLEDGEMENTS:
         raise InvalidRequestError(f"a request may have at most {MAX_ACKNOWLEDGEMENTS} acknowledgements")
     by_partition: dict[TopicPartition, list[Acknowledgement]] = {}
@@ -198,6 +204,7 @@ def _acknowledgements(request: ShareRequest) -> dict[TopicPartition, list[Acknow
 
 
 def _encode(acquired: AcquiredBatch) -> AcquiredData:
+    """Encode acquired records as one batch. They keep their offsets, which may have gaps."""
     fetched = acquired.fetched
     offsets, timestamps_ms, keys, values, headers = fetched.columns
     sealed = native.encode(
@@ -224,6 +231,7 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
     member = _attached(request, call).member
     ends = _ends(request)
     deadline = Deadline(_timeout(request))
+    # Where the member would sleep, `nothing_yet` raises `NothingYet` with what it would wait for.
     check = partial(member.wait, ends, Deadline(None), lambda: False, nothing_yet)
     while True:
         await call.broker.until_readable()
@@ -262,6 +270,7 @@ def _acknowledge_for(request: ShareRequest, call: Call) -> ShareResponse:
 
 
 def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
+    """Answer END_OFFSETS, LAG or DESCRIBE, with a member that does not join the group."""
     if request.action not in (ShareAction.END_OFFSETS, ShareAction.LAG, ShareAction.DESCRIBE):
         raise UnsupportedError(f"this server does not have the action {request.action} of the Share API: upgrade it")
     member = LocalShareMember(call.broker.engine, _config(request, call))
@@ -275,6 +284,7 @@ def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
 
 
 def _partition_state(state: Mapping[str, Any]) -> PartitionState:
+    """Convert an entry of `LocalShareMember.describe` to the form of the response."""
     spans = [
         SpanState(
             first=span["first"],

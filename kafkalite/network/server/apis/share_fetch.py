@@ -121,6 +121,7 @@ def acknowledgements(request: ShareFetchRequest | ShareAcknowledgeRequest) -> Ac
 def _parse_batches(
     batches: Sequence[AcknowledgementBatch], *, may_renew: bool
 ) -> list[Acknowledgement] | KafkaliteError:
+    """Return a partition's acknowledgements as ranges of one type each, or the error if they are not valid."""
     parsed: list[Acknowledgement] = []
     for batch in batches:
         first = batch.first_offset
@@ -209,6 +210,7 @@ async def _not_leading(request: ShareFetchRequest) -> ShareFetchResponse:
 
 
 def _refused(topic: FetchTopic) -> ShareFetchableTopicResponse:
+    """Return NOT_LEADER_OR_FOLLOWER for each partition of a topic."""
     partitions = [
         PartitionData(
             partition_index=partition.partition_index,

@@ -21,6 +21,7 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
     assignments = {member.member_id: bytes(member.assignment) for member in request.assignments}
 
     def event(answer: Hashable) -> ClassicSync:
+        """Build the event for the group's state machine. `answer` is the future that gets its response."""
         if call.version >= FIRST_WITH_PROTOCOL and None in (request.protocol_type, request.protocol_name):
             raise RefusalError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
         return ClassicSync(

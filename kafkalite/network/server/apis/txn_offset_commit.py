@@ -43,6 +43,7 @@ async def txn_offset_commit(request: TxnOffsetCommitRequest, call: Call) -> TxnO
     may_begin = call.version >= FIRST_WITH_IMPLICIT_ADD
 
     def commit(groups: GroupsByProtocol) -> Mapping[TopicPartition, int]:
+        """Have the group check the member, and write its offsets into the transaction. Return the error codes."""
         call.check("TRANSACTIONAL_ID", request.transactional_id)
         call.check("GROUP", group_id)
         if not request.transactional_id:

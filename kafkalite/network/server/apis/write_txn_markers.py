@@ -41,8 +41,9 @@ def _result(marker: WritableTxnMarker, call: Call) -> WritableTxnMarkerResult:
 def _abort(marker: WritableTxnMarker, topic_partition: TopicPartition, call: Call) -> int:
     try:
         call.check("CLUSTER")
+        # This raises for an unknown topic or partition.
         call.broker.topics.find(topic_partition.topic).log_id(topic_partition.partition)
-        if marker.transaction_result:
+        if marker.transaction_result:  # True asks for a commit marker.
             raise InvalidRequestError("only a transaction's producer can commit it: use EndTxn")
         call.broker.transactions.abort(marker.producer_id, marker.producer_epoch, topic_partition)
     except KafkaliteError as error:

@@ -208,6 +208,10 @@ class ClassicGroup:
         return responses
 
     def _join(self, event: ClassicJoin, now_ms: int) -> None:
+        """Handle a JoinGroup of a pending, known, restarted static, or new member.
+
+        With `must_know_id` (KIP-394), a new member that is not static only gets its id, and must join again with that.
+        """
         code = self._join_refusal(event)
         static = self._static(event.instance_id)
         if code:
@@ -243,6 +247,7 @@ class ClassicGroup:
         return ErrorCode.NONE
 
     def _add(self, event: ClassicJoin, member_id: str, now_ms: int) -> None:
+        """Add a member, and start a rebalance. The first member leads, and sets the group's protocol type."""
         if not self.members:
             self.protocol_type = event.protocol_type
             self.leader = member_id
@@ -271,6 +276,7 @@ class ClassicGroup:
             self._start_rebalance(now_ms)
 
     def _update(self, member: ClassicGroupMember, event: ClassicJoin, now_ms: int) -> None:
+        """Adopt a member's new JoinGroup. An earlier one that is still waiting is answered with an error."""
         if member.join is not None:
             self._responses.append(JoinResult(member.join, ErrorCode.REBALANCE_IN_PROGRESS, member.member_id))
         member.join = event.request
@@ -308,6 +314,7 @@ class ClassicGroup:
             self._responses.append(replace(result, leader=previous_leader or "", members=()))
 
     def _sync(self, event: ClassicSync, now_ms: int) -> None:
+        """Handle a SyncGroup. The leader's has the assignments, and the other members wait until it has arrived."""
         code = self._sync_refusal(event)
         if code:
             self._responses.append(SyncResult(event.request, code))
@@ -356,6 +363,7 @@ class ClassicGroup:
         self._handle_departure(len(self.members) < count_before, now_ms)
 
     def _leave_one(self, leaving: LeavingMember) -> ErrorCode:
+        """Remove a member, or a pending id. A static member may be named by its instance id alone."""
         if self.pending.pop(leaving.member_id, None) is not None:
             return ErrorCode.NONE
         static = self._static(leaving.instance_id)
@@ -368,6 +376,7 @@ class ClassicGroup:
         return code
 
     def _tick(self, _: ClassicTick, now_ms: int) -> None:
+        """Remove members whose session or SyncGroup is overdue, and end the wait for members if it has expired."""
         self.pending = {member_id: end_ms for member_id, end_ms in self.pending.items() if end_ms > now_ms}
 
         lost = [member for member in self.members.values() if member.deadline_ms <= now_ms and not member.is_waiting]
@@ -429,6 +438,7 @@ class ClassicGroup:
         self._deadline_ms = now_ms + self._max_rebalance_ms
 
     def _continue_if_complete(self, now_ms: int) -> None:
+        """Begin the next generation if all members have joined, unless the initial delay is still running."""
         is_complete = not self.pending and all(member.join is not None for member in self.members.values())
         if is_complete and self._delay_left_ms is None:
             self._begin_generation(now_ms)
@@ -508,6 +518,7 @@ class ClassicGroup:
         )
 
     def _send_assignments(self) -> None:
+        """Answer the waiting SyncGroup requests. The deadline for them ends once every member has sent one."""
         for member in self.members.values():
             if member.sync is not None:
                 self._responses.append(

@@ -38,6 +38,7 @@ OFFSET_END: Final = 10
 
 Offsets = Mapping[TopicPartition, Committed]
 Write = Callable[[Snapshot, Offsets], list[Append]]
+"""Returns the appends that add the accepted offsets to an open transaction."""
 Check = Callable[[Snapshot], None]
 """Raises `GroupNotEmptyError` or `FencedMemberError` if the sender may not commit. It runs under the write lock."""
 
@@ -57,6 +58,7 @@ def commit(
             accepted[topic_partition] = committed
 
     def decide(snapshot: Snapshot) -> list[Append]:
+        """Return the appends to commit; this runs under the write lock. Unchanged offsets are omitted."""
         check(snapshot)
         records = offset_records(snapshot, group_id, accepted)
         if write is not None:

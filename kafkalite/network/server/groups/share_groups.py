@@ -197,6 +197,7 @@ class ShareGroups:
         """
 
         def assigned() -> tuple[Assignment, bool, int]:
+            """Return the assignment, whether it is new, and the group's epoch, which a new one raises."""
             topics = []
             for name in session.topics:
                 with contextlib.suppress(UnknownTopicError):  # it may be created later

@@ -145,6 +145,10 @@ class ServedMember:
             self._enter(topics)
 
     def _enter(self, topics: Sequence[str]) -> None:
+        """Record the member and its topics in the store. The first time, create the file that shows it is alive.
+
+        `owner` is its id in the store. A `ConfigError` means that the group has members of another type.
+        """
         engine = self._engine
         leftovers.sweep_once(engine)
         file = self._file or engine.member_files.create(new_name())

@@ -53,6 +53,7 @@ FAMILIES: Final = {
 
 _ERROR_NAMES: Final = {code.value: code.name for code in ErrorCode}
 _Sample = tuple[str, dict[str, str], float]
+"""A name, labels and a value."""
 
 
 class BrokerMetrics:
@@ -79,6 +80,10 @@ class BrokerMetrics:
         return list(families.values())
 
     def _request_samples(self, counters: Counters) -> Iterator[_Sample]:
+        """Yield each API's requests, errors and latencies. Only the quantiles are limited to the recent window.
+
+        A bucket counts the requests whose latency is at most its entry in `BOUNDS`, and above the previous one.
+        """
         apis = counters.apis.copy()
         buckets = {key: api.buckets.copy() for key, api in apis.items()}
         window_start = self._window_start(buckets)

@@ -58,6 +58,7 @@ class _RemoteGate:
         policy = access.policy()
         self._had_users = policy.requires_login
         self._known = policy, Rules(policy.epoch, policy.acls, self._super_users)
+        """The last policy that had the ACLs, and its rules. One attribute, so that threads replace both at once."""
 
     def requires_login(self) -> bool:
         if not self._had_users:
@@ -66,6 +67,7 @@ class _RemoteGate:
 
     def rules(self) -> Rules:
         known_policy, rules = self._known
+        # The leader omits the ACLs if its epoch, which changes with users and ACLs, is still this one.
         policy = self._access.policy(known_policy.epoch)
         if policy.requires_login:
             self._had_users = True

@@ -303,6 +303,7 @@ class Handler(BaseHTTPRequestHandler):
             raise HttpError(413, f"the body has {size} bytes: at most {MAX_BODY_BYTES} are allowed")
 
     def _skip(self, size: int) -> None:
+        """Read and discard a body of `size` bytes. For a large one, close the connection instead."""
         if size > MAX_SKIPPED_BYTES:
             self.close_connection = True
             return

@@ -201,6 +201,7 @@ class PartitionLogs:
     def __init__(self, engine: Engine, on_damage: Callable[[], object] | None = None) -> None:
         self._engine = engine
         self._on_damage = on_damage
+        """On a replicated store: called when a fetch finds a damaged batch."""
         self._converted = ConvertedBatches()
         self._read_aheads = _ReadAheads()
         self._changes = Changes(engine)
@@ -348,6 +349,10 @@ class PartitionLogs:
         ]
 
     def _fetch(self, fetch_range: FetchRange, room: _FetchBudget, reads_committed: bool) -> FetchedPartition:
+        """Fetch one partition. Raises `CorruptRecordError` if its first batch is damaged.
+
+        The cleaner may move a batch during the read, so `retrying` gives up only if the same position fails twice.
+        """
         log_id = fetch_range.topic.log_id(fetch_range.partition)
         try:
             fetched = retrying(self._read, fetch_range, log_id, room, reads_committed)
@@ -468,7 +473,7 @@ class PartitionLogs:
         def find(snapshot: Snapshot) -> tuple[FetchedPartition, list[BatchRow]]:
             rows: list[BatchRow] = []
             size = 0
-            snapshot.refresh(fetch_range.topic)
+            snapshot.refresh(fetch_range.topic)  # This raises if the topic was deleted.
             start = snapshot.log_start_offset(log_id)
             end = snapshot.high_watermark(log_id)
             if not start <= fetch_range.offset <= end:

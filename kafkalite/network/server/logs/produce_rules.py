@@ -98,6 +98,10 @@ def apply(topic: TopicState, batch: SealedBatch, max_timestamp: int) -> SealedBa
 
 
 def _check_timestamps(topic: TopicState, batch: SealedBatch, max_timestamp: int) -> None:
+    """Raise `RefusedRecordsError`, with the indexes of the records, if timestamps are too early or too late.
+
+    The batch is decoded only if the topic limits early timestamps, or to find the records at fault.
+    """
     try:
         append_rules.check_latest(topic, max_timestamp)
         if topic.settings[append_rules.BEFORE] < INT64_MAX:
@@ -118,6 +122,7 @@ def _is_allowed(topic: TopicState, timestamp_ms: int) -> bool:
 
 
 def _check_decompressed(topic: TopicState, batch: SealedBatch) -> None:
+    """Raise `InvalidRecordError` if a record exceeds `max_decompressed_message_bytes` once it is decompressed."""
     _, _, keys, values, headers = opened(batch)[1]
     size = max(map(record_size, keys, values, headers))
     limit = topic.settings["max_decompressed_message_bytes"]

@@ -97,6 +97,7 @@ class Transactions:
                             f"the transaction of producer {producer_id} has epoch {transaction.epoch}, not {epoch}: "
                             "describe the producer again"
                         )
+                    # This ends it as its timeout would. `_step` returns the new state, and the appends that store it.
                     return self._step(snapshot, transaction.name, Expire(clock.now_ms(), is_forced=True))[1]
             return []
 

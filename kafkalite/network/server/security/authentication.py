@@ -167,6 +167,7 @@ class Authentication:
         return credential._replace(salt=bytes(users.SALT_SIZE))
 
     def _succeed(self, message: bytes) -> bytes:
+        """Complete the login of `_attempt`, and return `message`, the last one of the SASL exchange."""
         self._broker.engine.read(users.check_login, self._attempt)  # the user may have been deleted during the login
 
         self.login = self._attempt

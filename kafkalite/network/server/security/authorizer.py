@@ -139,6 +139,7 @@ class Authorizer:
         return known
 
     def _reload(self, snapshot: Snapshot, known: Rules) -> Rules:
+        """Return the rules as of a snapshot. The ACLs of `known` are reused unless they have changed."""
         epoch = snapshot.positions.catalog
         current_restriction = restriction(snapshot)
         if first_credentials(snapshot, 1):
