@@ -234,12 +234,14 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="renew the table on this page")
     parser.add_argument("--json", action="store_true", help="measure in this process, and print the raw numbers")
     options = parser.parse_args(arguments)
+
     load = os.getloadavg()[0]
     with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as folder:
         if options.json:
             print(json.dumps(dict(measure(Path(folder), options))))
             return 0
         outcome = compare_slow_flush(arguments, Path(folder)) if options.slow_flush else compare(arguments)
+
     outcome.note += (
         f"\n\nMeasured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {load:.1f} at the start, "
         f"Python {platform.python_version()}; kafkalite {kafkalite.__version__}, SQLite {sqlite3.sqlite_version}."

@@ -88,6 +88,7 @@ def write_month(directory: Path, size: int, *, is_cleaned: bool) -> Month:
     now = [1_700_000_000_000]
     settings = {"retention_ms": HOUR_MS} if is_cleaned else {}
     batches = size // (len(BATCH) * len(VALUE))
+
     with (
         mock.patch.object(clock, "now_ms", side_effect=lambda: now[0]),
         kafkalite.connect(
@@ -101,6 +102,7 @@ def write_month(directory: Path, size: int, *, is_cleaned: bool) -> Month:
         done = threading.Event()
         watcher = threading.Thread(target=watch, args=(store, month, done))
         watcher.start()
+
         started = time.perf_counter()
         for number in range(batches):
             now[0] += MONTH_MS // batches
@@ -111,6 +113,7 @@ def write_month(directory: Path, size: int, *, is_cleaned: bool) -> Month:
         month.seconds = time.perf_counter() - started
         done.set()
         watcher.join()
+
         expected = [b"%d" % number for number in range(0, batches, 50)]
         assert [record.value for record in kept.read()] == expected
         assert len({record.key for record in latest.read()}) == min(100, batches)
@@ -157,6 +160,7 @@ def main() -> None:
     parser.add_argument("--records", type=int, default=1_000_000, help="to be compacted (default: %(default)s)")
     parser.add_argument("--directory", type=Path, help="where stores are made")
     options = parser.parse_args()
+
     size = int(options.gib * GIB)
     with tempfile.TemporaryDirectory(dir=options.directory) as name:
         month = write_month(Path(name), size, is_cleaned=True)
@@ -164,6 +168,7 @@ def main() -> None:
         seconds, left, reading = compact_million(Path(name), options.records)
     if month.errors:
         raise month.errors[0]
+
     speeds = size / month.seconds / MIB, min(size, 2 * GIB) / plain.seconds / MIB
     waits = 1000 * month.longest_wait, 1000 * plain.longest_wait
     sys.stdout.write(

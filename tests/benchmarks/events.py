@@ -389,6 +389,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.events < 1000:
         parser.error(f"--events {options.events} is too few: pass at least 1000")
+
     source = read_flights(options.flights, limit=options.events).rows
     if not options.csv:
         source = [flight._replace(line=as_json(flight.line)) for flight in source]
@@ -400,9 +401,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         f"{statistics.mean(len(flight.line) for flight in source):.0f} bytes each; "
         f"{len(saved):,} saves with `eventsourcing`."
     )
+
     with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:
         measure_store(outcome, Path(directory), flights)
         measure_package(outcome, Path(directory), saved)
+
     report.show(outcome)
     if options.markdown:
         report.renew(options.markdown, outcome, MARK)

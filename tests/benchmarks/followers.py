@@ -107,12 +107,14 @@ def main() -> None:
         process = context.Process(target=other_process, args=(store.location, theirs), daemon=True)
         process.start()
         url = pipe.recv()
+
         variants = [
             ("local", store.location, True, False),
             ("local, other writer, no index", store.location, False, True),
             ("kafka://", url, True, False),
             ("kafka://, other writer, no index", url, False, True),
         ]
+
         print(f"{'ms of CPU':42}{'1':>8}{'1,000':>8}{'ratio':>8}{'idle':>8}")
         for api, sample in ((threads, variants[::3]), (tasks, variants[1:3])):
             for label, target, is_indexed, is_other in variants if "--all" in sys.argv else sample:
@@ -122,6 +124,7 @@ def main() -> None:
                     costs += measure(api, target, name, silent, partial(pipe.send, name) if is_other else None)
                 few, many, idle = costs
                 print(f"{api.__name__:8}{label:34}{few:8.2f}{many:8.2f}{many / few:8.2f}{idle:8.1f}", flush=True)
+
         pipe.send(None)
         process.join()
 

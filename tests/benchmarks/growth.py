@@ -273,7 +273,7 @@ def plot(outcome: Outcome) -> str:
         y += LINE * 1.5
         parts.append(text(10, y, title, 'font-weight="bold"'))
         for key in keys:
-            y = y + LINE
+            y += LINE
             row = outcome.rows[key]
             parts += [text(20, y, key[1]), f'<path d="M{LEFT} {y}H{RIGHT}" stroke="#eef0f3"/>']
             parts += [

@@ -111,6 +111,7 @@ def measure(queue: type[Queue], directory: Path, backlog: int, samples: int, *, 
     """Return a measurement for each of `ROWS`."""
     now = time.monotonic_ns
     first_sample = WORKERS + backlog
+
     with (
         queue.running(directory, durable=durable),
         queue.opened(directory, durable=durable) as client,
@@ -126,6 +127,7 @@ def measure(queue: type[Queue], directory: Path, backlog: int, samples: int, *, 
                 client.enqueue(number)
             filled = now()
         wait_for(first_sample)
+
         time.sleep(SETTLE_S)
         enqueued = []
         for number in range(first_sample, first_sample + samples):
@@ -133,6 +135,7 @@ def measure(queue: type[Queue], directory: Path, backlog: int, samples: int, *, 
             enqueued.append(now())
             client.enqueue(number)
         wait_for(first_sample + samples)
+
     started = start_times(AckFile(directory / STARTS).read(), first_sample + samples)
     latencies_ms = [(start - call) / 1e6 for call, start in zip(enqueued, started[first_sample:], strict=True)]
     return (
@@ -199,6 +202,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help="where stores are created: the disk to measure; default: %(default)s",
     )
     options = parser.parse_args(arguments)
+
     selected = DJANGO_QUEUES if options.django else TASK_QUEUES if options.tasks else QUEUES
     outcome = Outcome(options.backlog, options.samples, selected)
     for _ in range(options.rounds):
@@ -214,6 +218,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                     turn = client.submit(measure, queue, Path(place).resolve(), *sizes, durable=durable)
                     measured[level, queue] = turn.result()
         outcome.rounds.append(measured)
+
     report.show(outcome)
     if options.markdown:
         report.renew(

@@ -244,6 +244,7 @@ class Redis(Peer):
             "appendfsync": "always" if durable else unflushed,
         }
         command = ["redis-server", *itertools.chain(*((f"--{name}", value) for name, value in settings.items()))]
+
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
             try:
                 deadline = time.monotonic() + PATIENCE_S

@@ -56,7 +56,7 @@ def fill(path: Path, size: int, batch: int) -> None:
 
 
 def opening_after_a_cut(path: Path) -> float:
-    """Seconds until the store is open on a machine that was started anew."""
+    """Seconds until the store is open on a machine that was restarted."""
     boot_id = os.urandom(16)
     disk.boot_id = lambda: boot_id
     for file in path.iterdir():

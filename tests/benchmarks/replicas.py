@@ -208,7 +208,7 @@ def leader_in_sync(producer: Producer, replicas: int) -> int:
 
 
 def measure(system: System, directory: Path, records: int, kills: int) -> dict[Row, float]:
-    """One round's figures."""
+    """One round's measurements."""
     commands = system.prepare(directory)
     begin = time.perf_counter()
     servers = Servers(directory, commands)
@@ -219,14 +219,17 @@ def measure(system: System, directory: Path, records: int, kills: int) -> dict[R
         )
         append(producer)
         figures = {START: (time.perf_counter() - begin) * 1000}
+
         leader_in_sync(producer, len(commands))
         produce(servers.bootstrap, TOPIC, records)  # Java compiles what has run often: measured is what comes then
         acknowledge(servers.bootstrap, TOPIC)
+
         singles = acknowledge(servers.bootstrap, TOPIC)
         figures |= {MEDIAN: statistics.median(singles), SLOWEST: percentile(singles, 0.99)}
         figures[RECORDS] = produce(servers.bootstrap, TOPIC, records)
         figures[BYTES] = produce(servers.bootstrap, TOPIC, records // 10, LARGE) * len(LARGE) / 1e6
         figures[MEMORY] = servers.memory_mb()
+
         if len(commands) > 1:
             figures[OUTAGE] = statistics.median(outage(servers, producer, len(commands)) for _ in range(kills))
     return figures
@@ -281,6 +284,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where the data lies: the disk that is measured")
     options = parser.parse_args(arguments)
+
     outcome = Outcome(options.kills)
     with tempfile.TemporaryDirectory(prefix="kafkalite-jars-") as jars:
         os.environ.setdefault(VARIABLE, jars)
@@ -291,6 +295,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:
                     figures[system] = measure(system, Path(directory).resolve(), options.records, options.kills)
             outcome.rounds.append(figures)
+
     report.show(outcome)
     if options.markdown:
         report.renew(options.markdown, outcome, MARK)

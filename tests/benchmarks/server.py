@@ -186,7 +186,8 @@ def cpu_per_record(broker: Broker, settings: Mapping[str, str], long_polls: int)
 
     Other fetches wait on the quiet topics. What the broker uses in the pauses between the records counts too.
     """
-    topic, (host, port) = new_topic(broker, settings), broker.bootstrap.split(":")
+    topic = new_topic(broker, settings)
+    host, port = broker.bootstrap.split(":")
     producer = Producer({"bootstrap.servers": broker.bootstrap, "linger.ms": 0, "acks": "all"})
     producer.produce(topic, VALUE)
     assert producer.flush(PATIENCE_S) == 0
@@ -241,6 +242,7 @@ def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float
         port = reserve_port()
         kafkalite.connect(home / "shop.klite", durability=LEVELS[level]).close()
         serve = [sys.executable, "-m", "kafkalite", "serve", str(home / "shop.klite"), "--port", str(port)]
+
         with running(serve, port, home / "kafkalite.log") as own, apache_kafka(home, 1, version=KAFKA) as kafka:
             brokers = [(own, {}), (kafka, {"flush.messages": "1"} if level == "flushed" else {})]
             for broker, settings in brokers:
@@ -254,6 +256,7 @@ def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float
                 ]
                 for _ in range(options.rounds)
             ]
+
     return {
         f"{level}: {name}": [statistics.median(measurements[side][name] for measurements in rounds) for side in (0, 1)]
         for name in rounds[0][0]

@@ -141,12 +141,15 @@ def main(arguments: list[str]) -> None:
         help="write the years while the query runs, or before it starts, or before it starts over kafka://",
     )
     options = parser.parse_args(arguments)
+
     if options.windows:
         print_windows(as_records(read_flights(options.flights).rows), options.windows)
         return
+
     with tempfile.TemporaryDirectory() as folder:
         fill(Path(folder), read_flights(options.flights).rows)
         results = measure(Path(folder))
+
     rows = [
         (name, program, f"{wall * 1000:.0f}", f"{cpu * 1000:.0f}")
         for name, programs in results.items()

@@ -80,16 +80,19 @@ def measure(pages: list[Any], seconds: int, *, on_redis: bool, is_flushed: bool)
         elif not is_flushed:
             code = code.replace('"chat.klite"', '"chat.klite", config={"durability": "interval"}')
         (directory / "chat.py").write_text(code, "utf-8")
+
         stack.enter_context(contextlib.redirect_stderr(io.StringIO()))
         site = stack.enter_context(chat_site.running(directory))
         for page in pages:
             chat_site.ask(page, site.url, str(10 * seconds))
             page.evaluate(RECORD_LATENCIES)
+
         before = cpu_ns_in(directory)
         (directory / "begin").touch()
         time.sleep(seconds + 1)
         assert {chat_site.ending(page) for page in pages} == {"done"}
         cpu_ms = (cpu_ns_in(directory) - before) / 1e6
+
     latencies = [latency for page in pages for latency in page.evaluate("latencies")]
     assert len(latencies) == 10 * seconds * len(pages)
     return statistics.median(latencies), statistics.quantiles(latencies, n=100)[-1], cpu_ms / len(latencies)

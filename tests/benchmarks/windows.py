@@ -88,10 +88,12 @@ def _progress(store: kafkalite.Store, runner: Child) -> Iterator[tuple[int, int]
     keys: set[bytes | None] = set()
     position = 0
     changed_at = time.monotonic()
+
     while True:
         time.sleep(POLL_SECONDS)
         assert runner.is_running(), runner.complaints
         assert time.monotonic() - changed_at < STALL_SECONDS, "the query makes no progress"
+
         read = sum(partition.committed or 0 for partition in committed_offsets(store, definition))
         peak = 0
         for record in store.topic(definition.state_topic).read(start={0: position}) if read else ():

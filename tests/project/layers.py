@@ -426,6 +426,7 @@ class _Checker:
         is_package = self.paths[module].name == "__init__.py"
         full_name = PACKAGE if module == PACKAGE else f"{PACKAGE}.{module}"
         parent = full_name if is_package else full_name.rpartition(".")[0]
+
         for node in ast.walk(syntax):
             match node:
                 case ast.Import():
@@ -469,16 +470,19 @@ class _Checker:
         if name not in self.paths and "." not in name:  # from kafkalite import Store
             target = PACKAGE
             rest = name
+
         package = package_of(module)
         other = package_of(target)
         if package == other:
             if target != module and (is_loaded or package not in MUTUAL_TYPES):  # a C module counts as its package
                 self.imports[module].add(target)
             return None
+
         if rest.startswith("_") and not rest.endswith("__"):
             return f"{rest} is private to {other}"
         if self._is_excepted(module, target):
             return None
+
         if other == "storage" and package in self.rules.without_storage.split():
             return f"{package} may not import {target}: use the backend, or add a row to EXCEPTIONS"
         if package in self.rules.applications.split():

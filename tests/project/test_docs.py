@@ -86,6 +86,7 @@ def run_shell(block: Block, name: str) -> str:
     """
     environment = {key: value for key, value in os.environ.items() if not key.startswith(("KAFKALITE_", "PYTEST_"))}
     environment["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), environment.get("PATH", os.defpath)])
+
     with tempfile.TemporaryFile() as output:
         child = subprocess.Popen(
             ["bash", "-euo", "pipefail", "-c", block.text],
@@ -103,8 +104,10 @@ def run_shell(block: Block, name: str) -> str:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(child.pid, signal.SIGKILL)
             child.wait()
+
         output.seek(0)
         said = output.read().decode(errors="backslashreplace")
+
     assert ended == "exit status 0", f"{name}:{block.line}: {ended}\n{block.text}\n{said}"
     return said
 

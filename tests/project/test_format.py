@@ -155,8 +155,10 @@ def annotated(data: bytes) -> str:
     for number in range(2):
         dump.title(f"superblock, slot {number}")
         dump.fields(SUPERBLOCK_FIELDS)
+
     dump.title("segment 1: header")
     dump.fields(HEADER_FIELDS)
+
     while data[dump.at : dump.at + 4] == b"klfr":
         length = struct.unpack_from(">I", data, dump.at + 12)[0]
         dump.title(f"frame at position {1 << 32 | dump.at - 8192:#x}")
@@ -168,6 +170,7 @@ def annotated(data: bytes) -> str:
         if -length % 8:
             dump.field(-length % 8, "padding")
         dump.lines += [f"        # {line}" for line in described(payload)]
+
     assert not any(data[dump.at :])
     dump.title(f"{dump.at:06x} to {len(data):06x}: zeros, the unused end of the segment")
     return "\n".join(dump.lines).strip()
@@ -277,16 +280,19 @@ def fill(store: kafkalite.Store, records: int, seed: int = 7) -> None:
         {"trace": b"\x00\xff", "null": None},
         [("twice", b"1"), ("twice", b""), ("größe", b"x")],
     ]
+
     with store.producer(compression_type="zstd", linger_ms=1000, batch_size=4096) as producer:
         for number in range(records):
             value = choose.choice([None, b"", b"%d" % number, choose.randbytes(choose.randrange(2000))])
             key = choose.choice([None, b"", b"key %d" % choose.randrange(50)])
             stamp = NOON + number * 10 - choose.randrange(1000)
             producer.send(plain, value, key=key, headers=choose.choice(headers), timestamp_ms=stamp)
+
     for number in range(5):
         plain.append(b"single", key=b"%d" % number, headers=headers[number % 3])
         stamped.append(b"stamped", timestamp_ms=5)
         plain.append_many([b"together", None], keys=[b"a", b"b"])
+
     store.delete_topic("gone")
     store.topic("empty", partitions=2)
     grown = store.topic("grown")
@@ -505,15 +511,21 @@ os._exit(0)
 """
     with procs.python(code, path, "/" if path.is_dir() else "") as child:
         child.succeed()
+
     restart()
     file = journal_file(path)
     flip(file, file.read_bytes().index(b"record 6"))
+
     with_stale = reader.read(path)
     assert [record[0] for record in with_stale["t", 0]] == list(range(6))
     assert sound(path) == with_stale
+
     with kafkalite.connect(path) as store:
-        assert store.topic("t").append(b"after", timestamp_ms=99).offset == 6
+        appended = store.topic("t").append(b"after", timestamp_ms=99)
+        assert appended.offset == 6
         assert store.check().ok
+
+    # Flip the damaged byte back: the stale records after the new one must not reappear.
     flip(file, file.read_bytes().index(b"ecord 6") - 1)
     assert [record[3] for record in reader.read(path)["t", 0]][5:] == [b"record 5 of a power cut", b"after"]
     assert reader.read(path) == sound(path)
@@ -557,12 +569,14 @@ while True:
 """
     with procs.python(code, path, "/" if path.is_dir() else "") as child:
         child.succeed()
+
     expected = sound(path)
     copy = tmp_path / ("copy" + path.suffix)
     if path.is_dir():
         shutil.copytree(path, copy)
     else:
         shutil.copy(path, copy)
+
     assert reader.read(copy) == expected
     assert sound(copy) == expected
     assert reader.read(copy) == expected

@@ -15,7 +15,7 @@ from tests.kit.procs import Child
 
 OpenStore = Callable[..., Store]
 PROMPT = 20
-"""Seconds in which something ends that would otherwise wait for minutes, or for ever."""
+"""Seconds in which something ends that would otherwise wait for minutes, or forever."""
 
 
 def target(store: Store) -> str:

@@ -194,9 +194,7 @@ def test_rebalance(client: str, tools: Tools, store: kafkalite.Store, server: Se
 
     with Child(command) as first_member, Child(command) as other:
         wait_until(both_read, first_member, other)
-        wait_until(
-            all_is_read, first_member, other
-        )  # kcat does not print a record that it has in hand when it is told to end
+        wait_until(all_is_read, first_member, other)  # kcat does not print its in-flight record when it is told to stop
         first_member.signal(signal.SIGTERM)
         first_member.wait()
         send()

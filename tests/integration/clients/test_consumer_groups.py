@@ -93,7 +93,7 @@ def test_a_client_takes_over_from_an_embedded_member_that_is_killed(group: Group
     embedded.process.kill()
     embedded.wait()
     group.send()
-    assert sum(group.drain().values()) <= len(group.sent) + 1, "only the record in hand is repeated"
+    assert sum(group.drain().values()) <= len(group.sent) + 1, "only the in-flight record is repeated"
 
 
 @pytest.mark.full
@@ -125,6 +125,7 @@ def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
     port = reserve_port()
     settings = ["-c", "group.consumer.heartbeat.interval.ms=100", "-c", "group.consumer.session.timeout.ms=3000"]
     command = [sys.executable, "-m", "kafkalite", "serve", str(tmp_path / "s.klite"), "--port", str(port), *settings]
+
     with kafkalite.connect(tmp_path / "s.klite") as store:
         group = Group(store, f"127.0.0.1:{port}")
         server = Child(command)
@@ -134,6 +135,8 @@ def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
                 for _ in range(chance.randrange(30)):
                     group.send()
                     time.sleep(0.02)
+
+                # Kill and restart one of the members, or the server.
                 at = chance.randrange(len(running) + 1)
                 if at == len(running):
                     server.close()
@@ -142,6 +145,8 @@ def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
                     running[at].close()
                     running[at] = group.start("client" if at < 2 else "embedded")
             group.drain()
+
+            # Only the Kafka clients remain.
             for child in running[2:]:
                 child.close()
             group.send()
@@ -149,4 +154,5 @@ def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
         finally:
             group.close()
             server.close()
+
         assert store.check().ok

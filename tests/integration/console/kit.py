@@ -94,21 +94,27 @@ def fill(store: kafkalite.Store, *, can_schedule: bool = True) -> None:
     store.topic("airports", cleanup_policy="compact", key=str, value=kafkalite.JSON).append_many(
         [{"code": code, "name": name} for code, name in airports.items()], keys=airports
     )
+
     store.topic("flights.failed", retention_ms=-1)
     typed = store.topic("flights", value=Departure)
     with store.consumer_group("delay-alerts", typed, dead_letter="flights.failed") as alerts:
         for _ in alerts.records(until="end"):
             pass
+
     for group, share in ("billing", 0.9), ("statistics", 0.5):
         offsets = {kafkalite.TopicPartition("flights", n): int(end * share) for n, end in topic.end_offsets().items()}
         store.admin.alter_offsets(group, offsets)
+
     if can_schedule:
         calls = store.topic("boarding-calls", value=kafkalite.JSON)
         for number, (value, key, _) in enumerate(flights()[:3], start=1):
             calls.append(value, key=key, delay=number * 3600)
+
     _add_schemas(store)
+
     store.sql("CREATE TABLE by_origin AS SELECT origin, count(*) AS flights FROM flights GROUP BY origin")
     QueryRunner(store).run(until="end")
+    # This query fails, because a carrier is not a number.
     store.sql("CREATE STREAM codes AS SELECT CAST(carrier AS INTEGER) AS code FROM departures")
     with contextlib.suppress(QueryError):
         QueryRunner(store).run(until="end")

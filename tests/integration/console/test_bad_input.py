@@ -38,6 +38,7 @@ def visit(page: Page, fragment: str) -> None:
 def test_names_and_values_stay_text(browser: Browser, tmp_path: Path) -> None:
     value = json.dumps({MARKUP: MARKUP, "__proto__": 1}).encode()
     schema = {"subject": MARKUP, "version": 1, "id": 1, "schema": MARKUP, "schemaType": MARKUP}
+
     with kafkalite.connect(path := tmp_path / "shop.klite") as store:
         headers = [(MARKUP, MARKUP.encode()), *letter_headers(("orders", 0), 0, MARKUP, 1, MARKUP)]
         store.topic("constructor").append(value, key=MARKUP.encode(), headers=headers)
@@ -46,6 +47,7 @@ def test_names_and_values_stay_text(browser: Browser, tmp_path: Path) -> None:
         key = json.dumps({"keytype": "SCHEMA", "subject": MARKUP, "version": 1})
         store.topic("_schemas").append(json.dumps(schema).encode(), key=key.encode())
         store.topic("_schemas").append(json.dumps(schema).encode(), key=key.replace("?%", r"\ud800").encode())
+
     name = quote(MARKUP, safe="")
     with console(path) as url, page_of(browser, url, "phone") as page:
         row(page, "constructor").wait_for()
@@ -81,6 +83,7 @@ def test_results_stay_text_and_labels_never_overlap(browser: Browser, tmp_path: 
             for unit, count in (("SECOND", 1), ("MILLISECOND", 99), ("MINUTE", 200), ("HOUR", 60), ("YEAR", 300))
         ),
     ]
+
     with console(path) as url:
         for view in "light", "phone":
             with page_of(browser, url + "#sql", view) as page:
@@ -122,7 +125,7 @@ def test_another_page_cannot_write_and_gets_no_token(browser: Browser, tmp_path:
         other.shutdown()
     with kafkalite.connect(path) as store:
         assert store.topics() == []
-        assert (token in "".join(received)) is False
+        assert token not in "".join(received)
 
 
 @contextlib.contextmanager
@@ -176,6 +179,7 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
         for number in range(10_000):
             wide.append(b"value %d." % number, partition=number, timestamp_ms=number)
         store.admin.alter_offsets("readers", {TopicPartition("wide", number): 0 for number in range(10_000)})
+
         with console(path, "--write") as url, bounded_page(browser, url) as page:
             follow(page, "wide")
             click(page, "Load more")
@@ -183,9 +187,11 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
             enter(page, Text="value 7.")
             click(page, "Search")
             page.get_by_text("1 match, searched all 10,000").wait_for()
+
             follow(page, "Partitions", ".tabs")
             click(page, "Next")
             page.get_by_text("Page 2 of 200").wait_for()
+
             visit(page, "#groups/readers")
             click(page, "Reset offsets")
             enter(page, Reset_to="the latest offset")
@@ -193,6 +199,7 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
             page.get_by_text("skips 10,000 offsets").wait_for()
             click(page, "Reset offsets")
             page.get_by_text("Reset 10,000 partitions of readers.").wait_for()
+
         assert backlog(store.admin.groups("readers")[0]) == 0
 
 
@@ -225,12 +232,14 @@ def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser
         addresses = dict(zip("abc", hosts.url.removeprefix("kafka://").split(","), strict=True))
         with kafkalite.connect(hosts.url) as store:
             store.topic("orders", partitions=3)
+
         with console(f"kafka://{addresses[leader]}") as url, page_of(browser, url + "#overview", "phone") as page:
             follower = page.context.new_page()
             follower.goto(url + "#topics/orders?follow=1")
             follower.get_by_text("Following: 0 new records").wait_for()
             expect(page.locator("td .badge")).to_have_text(["in sync"] * 3)
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
             hosts.kill(leader)
             with kafkalite.connect(hosts.url) as store:
                 store.topic("orders").append(b"after")
@@ -238,6 +247,7 @@ def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser
             expect(page.locator("td .badge")).to_have_text(
                 ["offline" if host == leader else "in sync" for host in "abc"]
             )
+
             hosts.stop()
             page.get_by_text("The store is not responding").wait_for()
             page.get_by_text("Their state is unknown").wait_for()

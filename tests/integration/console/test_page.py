@@ -132,15 +132,18 @@ def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
         page.get_by_text("200 records.").wait_for()
         newest = page.locator("td.time").all_inner_texts()
         assert newest == [utc_time(flight[2]).strftime("%F %T.000") for flight in flights()[:-201:-1]]
+
         enter(page, Text='"dest": "hnl"')
         page.keyboard.press("Enter")
         page.get_by_text(f"{len(to_honolulu)} matches, searched all").wait_for()
         expect(page.locator("td.hit mark")).to_have_text(['"dest":"HNL"'] * len(to_honolulu))
         expect(page.locator("td.hit mark").first).to_be_in_viewport(ratio=1)
+
         click(page, "Columns")
         for name in "carrier", "origin", "dep_delay":
             page.get_by_label(name, exact=True).check()
         enter(page, From="oldest first")
+
         page.reload()
         page.get_by_text(f"{len(to_honolulu)} matches").wait_for()
         expect(page.get_by_label("Text", exact=True)).to_have_value('"dest": "hnl"')
@@ -153,6 +156,7 @@ def test_a_record_is_opened_copied_and_downloaded(site: Site) -> None:
     value, key, _ = next(flight for flight in flights() if flight[1] == b"N14228")
     with site.open("#topics/flights?key=N14228&from=oldest") as page:
         page.get_by_text(f"{sum(flight[1] == key for flight in flights())} matches, searched all").wait_for()
+
         page.keyboard.press("ArrowDown")
         page.keyboard.press("Enter")
         page.get_by_text("nycflights13").wait_for()
@@ -160,15 +164,18 @@ def test_a_record_is_opened_copied_and_downloaded(site: Site) -> None:
         expect(page.locator("dialog pre")).to_have_text(["N14228", json.dumps(value, indent=2)])
         expect(page.locator("dialog .json-name")).to_have_text([f'"{name}"' for name in value])
         site.picture(page, "record")
+
         assert json.loads(clipboard(page, "Copy the value")) == value
         assert clipboard(page, "Copy the key") == "N14228"
         with page.expect_download() as download:
             click(page, "Download the value")
         assert json.loads(download.value.path().read_bytes()) == value
+
         page.keyboard.press("Escape")
         enter(page, Key="", From="a time (UTC)", Time="2013-01-20T12:00")
         click(page, "Search")
         expect(page.locator("td.time").first).to_have_text("2013-01-20 12:00:00.000")
+
         enter(page, From="an offset", Offset="1000", Partition="3", Values_as="hexadecimal")
         expect(page.locator("td.offset").first).to_have_text("1000")
         expect(page.locator("td.value").first).to_contain_text(b'{"carrier"'.hex(" "))
@@ -195,33 +202,41 @@ def test_the_tabs_of_a_topic(site: Site) -> None:
         else:
             expect(row(page, "flights")).to_contain_text("27,004")
         site.picture(page, "topics")
+
         page.get_by_label("Show internal topics").check()
         row(page, "_schemas").wait_for()
         page.locator("h1").click()
         page.keyboard.press("/")
         page.keyboard.type("FLIGHTS")
         expect(page.locator("td.name").first).to_have_text("flights")
+
         click(page, "Topic")
         click(page, "Topic ↑")
         page.reload()
         expect(page.locator("td.name").last).to_have_text("flights")
+
         follow(page, "flights")
         follow(page, "Partitions", ".tabs")
         expect(page.locator("tbody td:nth-child(3)")).to_have_text([str(ends[number]) for number in range(8)])
         site.picture(page, "partitions")
+
         follow(page, "Groups", ".tabs")
         expect(row(page, "statistics")).to_contain_text(f"{sum(end - end // 2 for end in ends.values()):,}")
         assert row(page, "departure-board").count() == 0
+
         follow(page, "Schema", ".tabs")
         page.get_by_text("has no subject").wait_for()
+
         follow(page, "Scheduled", ".tabs")
         page.get_by_text("No records are scheduled").wait_for()
+
         if site.backend != "kafka":
             follow(page, "Topics", "header")
             follow(page, "boarding-calls")
             follow(page, "Scheduled", ".tabs")
             expect(page.locator("td.key")).to_have_text([(key or b"").decode() for _, key, _ in flights()[:3]])
             site.picture(page, "scheduled")
+
             site.store.topic("boarding-calls").append(b"mistake", key=b"unwanted", delay=60_000)
             row(page, "unwanted").get_by_role("button", name="Cancel delivery").click()
             click(page, "Remove record")
@@ -325,10 +340,12 @@ def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
         page.locator("td.reason").first.click()
         page.get_by_text("_dlq.errors.message").wait_for()
         page.keyboard.press("Escape")
+
         for index in 0, 2:
             page.get_by_role("checkbox").nth(index).check()
         chosen = [json.loads(page.locator("td.value:last-child").nth(index).inner_text()) for index in (0, 2)]
         site.picture(page, "dead-letters")
+
         click(page, "Resend 2 selected")
         page.get_by_text("2 records to flights").wait_for()
         enter(page, Send_to_another_topic="retries")
@@ -336,10 +353,12 @@ def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
         click(page, "Resend")
         page.get_by_text("Resent 2 dead letters.").wait_for()
         assert [record.value for record in retries.read()] == chosen
+
         click(page, f"Resend all {CANCELED - 2}")
         enter(page, Send_to_another_topic="retries")
         click(page, "Resend")
         page.get_by_text("No dead letters are waiting").wait_for()
+
     canceled = [value for value in values() if value["dep_delay"] is None]
     assert Counter(str(record.value) for record in retries.read()) == Counter(map(str, canceled))
 
@@ -378,9 +397,8 @@ def test_offsets_are_reset_after_a_preview(site: Site) -> None:
             partition.partition: partition.committed for partition in site.store.admin.groups("billing")[0].partitions
         }
 
-    # January 15.
     before = committed()
-    since = 1_358_208_000_000
+    since = 1_358_208_000_000  # January 15
     earlier = Counter(record.partition for record in site.store.topic("flights").read() if record.timestamp_ms < since)
     with site.open(refusals=[400], racing="group") as page:
         page.get_by_role("table").wait_for()
@@ -434,8 +452,10 @@ def test_two_versions_of_a_schema_are_compared(site: Site) -> None:
         click(page, "Append record")
         page.get_by_text("This topic has a schema").wait_for()
         click(page, "Cancel")
+
         follow(page, "Schema", ".tabs")
         page.get_by_text('"unknown"').wait_for()
+
         follow(page, "Schemas", "header")
         follow(page, "delays-value")
         enter(page, Compare_with="1")
@@ -444,6 +464,7 @@ def test_two_versions_of_a_schema_are_compared(site: Site) -> None:
         added = '"type": "long" }, { "name": "origin", "type": "string", "default": "unknown"'
         assert Counter(" ".join(page.locator("ins").all_inner_texts()).split()) == Counter(added.split())
         site.picture(page, "schema")
+
         enter(page, Compare_with="nothing", Version="1")
         page.get_by_text("id 1").wait_for()
         assert [field["type"] for field in json.loads(clipboard(page, "Copy the schema"))["fields"]] == [
@@ -494,6 +515,7 @@ def test_a_chart_has_one_series_per_group(site: Site) -> None:
         enter(page, Query="SELECT ")
         page.get_by_role("button", name="dep_delay bigint").click()
         expect(page.get_by_label("Query", exact=True)).to_have_value('SELECT "dep_delay"')
+
         run_query(
             page,
             "SELECT _timestamp::DATE AS day, origin, round(avg(dep_delay), 1) AS delay\n"
@@ -505,16 +527,19 @@ def test_a_chart_has_one_series_per_group(site: Site) -> None:
         expect(page.locator(".u-legend .u-label")).to_have_text(["day", "EWR", "JFK", "LGA"])
         assert {"day", "delay"} <= set(chart_labels(page))
         site.picture(page, "sql")
+
         enter(page, X_axis="origin", Series="none")
         page.get_by_text("Showing the first 60 of").wait_for()
         page.reload()
         expect(page.get_by_label("Query", exact=True)).to_have_value(re.compile("avg"))
         assert page.locator("tbody tr").count() == 0
+
         for example in "Records", "Summary", "By hour":
             click(page, example)
             click(page, "Run")
             page.get_by_role("status").get_by_text(re.compile(r"^[\d,]+ rows\.$")).wait_for()
             site.check_layout(page)
+
         run_query(page, "SELECT nothing FROM flights")
         page.get_by_role("alert").get_by_text("nothing").wait_for()
 
@@ -537,14 +562,17 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
             run_query(page, query)
             expect(page.locator(".chart:visible .u-label")).to_have_text(legend.split(), ignore_case=True)
             site.check_layout(page)
+
         run_query(page, f"SELECT origin, {window.replace('1 DAY', '1 HOUR, GRACE PERIOD 40 DAYS')} CHANGES")
         hours = sorted({(time, value["origin"]) for value, _, time in flights()})[-1000:]
         latest = Counter(utc_time(time).isoformat(" ") for time, _ in hours)
         until(lambda: Counter(page.locator(".result td:first-child").all_inner_texts()) == latest)
+
         run_query(page, "SELECT flight, count(*) AS n FROM flights GROUP BY ALL ORDER BY n DESC, flight LIMIT 9")
         counts = Counter(value["flight"] for value in values())
         top = sorted(counts, key=lambda group_key: (-counts[group_key], group_key))[:9]
         expect(page.locator(".bars [role=rowheader]")).to_have_text([str(group_key) for group_key in top])
+
         run_query(page, "SELECT origin, carrier, count(*) AS n FROM flights GROUP BY ALL ORDER BY ALL")
         pairs = sorted({(value["origin"], value["carrier"]) for value in values()})
         expect(page.locator(".bars [role=rowheader]:nth-child(2)")).to_have_text([carrier for _, carrier in pairs])
@@ -643,6 +671,7 @@ def test_failed_tasks_show_their_tracebacks_and_can_be_retried(site: Site) -> No
         page.get_by_text("This store has no tasks").wait_for()
         if site.backend == "kafka":
             return
+
         notify = declare(
             app, lambda flight: flight % 40 or throw(OSError(f"no gate for flight {flight}")), "flights.notify"
         )
@@ -650,13 +679,16 @@ def test_failed_tasks_show_their_tracebacks_and_can_be_retried(site: Site) -> No
         app.run_due()
         expect(page.get_by_label("Statuses")).to_have_text("Failed3Ready0Running0Successful126")
         site.picture(page, "tasks")
+
         row(page, "OSError: no gate for flight 80").locator("b").click()
         assert "in throw" in clipboard(page, "Copy: Error 1")
         site.picture(page, "task")
+
         click(page, "Retry task")
         click(page, "Retry 1 task")
         expect(page.locator("dialog")).to_have_count(0)
         assert results[79].status == "READY"
+
         page.get_by_role("link", name="Ready").click()
         click(page, "Cancel 1 listed")
         click(page, "Cancel 1 task")

@@ -51,16 +51,20 @@ def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
         "defer": ("SUCCESSFUL", 1, []),
         "crash": ("FAILED", 2, [WorkerLostError] * 2),
     }
+
     with project(tmp_path, kind, MAX_ATTEMPTS=2, MAX_LOST_WORKERS=2) as backend:
         results = {action: act.enqueue(action) for action in expected}
         doubled = site.double.using(queue_name="mail").enqueue(21)
         canceled = act.enqueue("hang")
-        assert backend.cancel(canceled.id)
+        was_canceled = backend.cancel(canceled.id)
+        assert was_canceled
+
         with pool(tmp_path, "--workers", "2", "--burst") as command:
             command.succeed()
         assert any("failed, attempt 1 of 2: RetryAfter" in line for line in command.complaints)
         for result in (*results.values(), doubled):
             result.refresh()
+
     assert {
         action: (task_result.status, task_result.attempts, errors_of(task_result))
         for action, task_result in results.items()

@@ -148,6 +148,7 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
     chance = random.Random(seed)
     rounds = 8
     size = 50
+
     with ledger(tmp_path) as bank:
         bank.events.append(bank.Deposited(10**6), key="buyer")
         for first in range(1, rounds * size, size):
@@ -155,15 +156,18 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
                 code = bank.issue.enqueue("buyer", amount).id
                 for friend in chance.sample(["alice", "bob"], chance.randrange(3)):
                     bank.redeem.enqueue(code, friend)
+
             for steps in chance.sample(range(40), 4):  # a task fails once it has lost five workers
                 (tmp_path / f"{steps}.kill").touch()
             run_workers(tmp_path, ("days=30", "days=0"), 3, KILLER)
             for unused in tmp_path.glob("*.kill"):
                 unused.unlink()
+
         while bank.app.run_due(skip_delays=True):  # a burst does not wait for a step that had ten conflicts
             pass
         paid = check_vouchers(bank, 10**6)
         kills = len(list(tmp_path.glob("*.killed")))
+
     print(f"{kills} kills, {paid}")
     assert paid.total() == rounds * size
     assert kills

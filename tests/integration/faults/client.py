@@ -39,6 +39,7 @@ class Client:
         self._random = random.Random(seed)
         self._next: dict[str, dict[int, int]] = {}
         self._open()
+
         acts: dict[Callable[[], None], int] = {
             self.append: 10,
             self.append_many: 8,
@@ -54,7 +55,8 @@ class Client:
             self.open_again: 1,
             self.read_only: 1,
         }
-        self._acts, self._weights = list(acts), list(acts.values())
+        self._acts = list(acts)
+        self._weights = list(acts.values())
 
     def act(self) -> None:
         """Do something."""

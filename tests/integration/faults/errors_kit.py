@@ -35,16 +35,19 @@ def sweep(world: World, work: Work, kind: Kind, name: str) -> int:
         if fault.struck is None:
             assert raised is None, raised
             break
+
         LEDGER.fault(name, f"{at} {fault.struck}", kind.name)
         assert work.act is change_durability or not is_early(world)
         assert raised is None or is_clear(raised), (fault.struck, raised)
         assert kind.code or raised is None, f"a short write is not an error, and was one: {raised!r}"
+
         continue_using(world, work, dirt)
         if at % 2:
             world.close()
         else:
             world.crash()
         world.verify_store()
+
         world.renew()
         count += 1
     return count

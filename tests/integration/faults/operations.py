@@ -219,7 +219,7 @@ def a_topic_to_delete(world: World) -> None:
 
 
 def close(world: World) -> None:
-    """Seal; where it failed, the process goes on and opens the store again."""
+    """Seal; where it failed, the process continues and opens the store again."""
     if world._store is not None:
         append(world)
         world.close()
@@ -236,7 +236,7 @@ def sealed(world: World) -> None:
 
 
 def crashed(world: World) -> None:
-    """A process was killed with frames that nobody flushed behind it."""
+    """A process was killed, and left frames that nobody flushed."""
     world.ensure_open()
     append_over_partitions(world)
     world.crash()

@@ -185,7 +185,7 @@ class ScenarioWriter:
 
     def delete_key(self, name: str, key: bytes) -> None:
         topic = self.store.topic(name, create=False)
-        (retention_ms, partitions) = self.topics[name]
+        retention_ms, partitions = self.topics[name]
         left = tuple(tuple(row for row in rows if row[0] != key) for rows in partitions)
         self._commit(lambda: topic.delete_key(key), {name: (retention_ms, left)})
 
@@ -370,11 +370,13 @@ class RecoveryChecker:
         """Restore one image and verify it; returns what was recorded of that, to be cut in turn."""
         LEDGER.fault(self.operation, cut.moment, f"{cut.fate}, index {cut.index_kind}")
         self.judged += 1
+
         allowed = recording.story.allowed(cut.moment)
         path = self._place / recording.path.relative_to(recording.machine.root)
         index = resolve(path).index if keeps_indexes else None
         machine = Machine(self._place, cut.image, boot=boot, index=index)
         again = Recording(machine, Story(machine, allowed), path, cut.image, recording.settings)
+
         with machine:
             put_beside(path, cut)
             scribe = ScenarioWriter(path, again.story, **recording.settings)

@@ -129,7 +129,7 @@ def reuse(scribe: ScenarioWriter) -> None:
 
 
 def checkpoints(scribe: ScenarioWriter) -> None:
-    """Two checkpoints. Behind them come new segments and topics, and what lies before and behind them is freed."""
+    """Two checkpoints. After them come new segments and topics, and what lies before and after them is freed."""
     scribe.create_topic("kept", 2)
     for life in range(2):
         scribe.create_topic("t", 1)
@@ -172,7 +172,7 @@ def erasure(scribe: ScenarioWriter) -> None:
 
 
 def purging(scribe: ScenarioWriter) -> None:
-    """Removed records between others, in two segments and behind a checkpoint."""
+    """Removed records between others, in two segments and after a checkpoint."""
     for name in ("kept", "compacted", "t"):
         scribe.create_topic(name, 1)
     for number in range(2):

@@ -20,7 +20,7 @@ STRIDE = 7
 
 
 def leave_torn_tail(world: World) -> None:
-    """A frame of which the last part never reached the disk lies behind the journal's end."""
+    """A frame of which the last part never reached the disk lies after the journal's end."""
     positions = engine_of(world.store).index.positions()
     frame_bytes = engine_of(world.store).journal.read(positions.tail - 64, 64)
     file, byte = where(world.path, positions.tail)
@@ -104,16 +104,19 @@ def sweep(world: World, leave: Damage, kinds: tuple[Kind, Kind], name: str, monk
         append_over_partitions(world)
         leave(world)
         another_boot(monkeypatch)
+
         step = stricken(world, first, at)
         if step is None:
             break
         LEDGER.fault(name, f"{at} {step}", first.name)
         world.crash()
+
         again = 1 + at % STRIDE
         deeper = stricken(world, second, again)
         if deeper is not None:
             LEDGER.fault(name, f"{at} {step}, then {again} {deeper}", f"{first.name}, then {second.name}")
         world.crash()
+
         world.verify_store()
         world.renew()
         count += 1

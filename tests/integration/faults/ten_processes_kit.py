@@ -80,8 +80,10 @@ class Crowd:
             if self._stopped.get(slot, 0.0) < time.monotonic():
                 child.resume()  # who stopped at a step as well
             return
+
         if child is not None:
             self._bury(child)
+
         self.statistics.processes += 1
         born = self.statistics.processes
         self._children[slot] = Forked(

@@ -198,7 +198,7 @@ def check_end_to_end(truth: Truth) -> None:
 
 @pytest.mark.full
 def test_bit_flip_in_an_indexed_batch(path: Path) -> None:
-    """The batch hit raises when it is read; what lies before and behind it is read. Every bit in a directory."""
+    """The batch hit raises when it is read; what lies before and after it is read. Every bit in a directory."""
     truth = small_store.make(path)
     with kafkalite.connect(path) as store:
         for stored_frame in frames_of(path):
@@ -275,7 +275,7 @@ def test_every_bit_of_the_superblock(path: Path, kind: str) -> None:
 def test_a_bit_of_the_superblock_from_end_to_end(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    """A bit of every other byte that means something, with the index there and after the machine was started anew."""
+    """A bit of every other byte that means something, with the index there and after the machine was restarted."""
     truth = STORES[kind](path)
     image = Image(path, tmp_path / "vault")
     file = resolve(path).file

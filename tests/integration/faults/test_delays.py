@@ -19,6 +19,7 @@ def test_each_acknowledged_record_is_either_scheduled_or_delivered(seed: int) ->
     clock = ManualClock()
     acknowledged: list[int] = []
     """For each record, the number of changes to the disk when it was acknowledged."""
+
     with scratch() as root, clock.installed():
         path = root / "first" / "store.klite"
         path.parent.mkdir()
@@ -31,6 +32,8 @@ def test_each_acknowledged_record_is_either_scheduled_or_delivered(seed: int) ->
                 clock.advance(1)
             assert 0 < topic.scheduled_count() < COUNT
             abandon(store)
+
+        # Cut the power after each change to the disk.
         disk = Disk()
         for moment, change in enumerate(machine.changes, 1):
             disk.apply(change)

@@ -75,7 +75,7 @@ class Crash:
 
 
 class Child:
-    """A process with the store open: an idle witness, or a member with records in hand, which waits to be killed."""
+    """A process with the store open: an idle witness, or a member with in-flight records, which waits to be killed."""
 
     def __init__(self, path: Path, work: Callable[[kafkalite.Store], object] = do_nothing) -> None:
         self._end, ready = os.pipe()
@@ -123,7 +123,7 @@ def forget(store: kafkalite.Store, crash: Crash) -> None:
 
 
 def entered(store: kafkalite.Store) -> Any:
-    """A member that keeps what it has until it is asked, with the record behind `CONFIRMED` in hand."""
+    """A member that keeps what it has until it is asked, with the record after `CONFIRMED` in flight."""
     group = store.consumer_group("g", "t", auto_commit_interval_ms=3_600_000, on_revoked=lambda *_: None)
     group.join()
     records = iter(group)
@@ -190,6 +190,7 @@ def test_crash_at_each_step(
         witness = child(path) if has_witness else None
         store = kafkalite.connect(path)
         operation = act(store)
+
         crash = Crash(at, path)
         with crash:
             try:
@@ -197,9 +198,11 @@ def test_crash_at_each_step(
             except Killed:
                 assert crash.struck
         forget(store, crash)
+
         all_is_well(path, partitions)
         if witness is not None:
             witness.kill()
+
         if crash.struck is None:
             assert at > 2, "it takes steps"
             return
@@ -217,6 +220,7 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
         dead = child(path, entered)
         store = kafkalite.connect(path)
         dead.kill()
+
         crash = Crash(at, path)
         with crash:
             try:
@@ -224,12 +228,14 @@ def test_crash_at_each_step_of_removing_a_dead_member(tmp_path: Path, child: Cal
             except Killed:
                 assert crash.struck
         forget(store, crash)
+
         with kafkalite.connect(path) as again, again.consumer_group("g", "t") as group:
             until(lambda: len(group.members()) == 1, "the dead one is removed")
             until(lambda: bool(group.assignment) or group.poll(timeout=0.01, max_records=1), "its partition moves")
             assert group.position() == {FIRST: CONFIRMED}, "what it had confirmed is committed"
             assert again.check().ok
         witness.kill()
+
         if crash.struck is None:
             assert at > 1
             return
@@ -273,6 +279,7 @@ def test_groups_are_rebuilt_from_the_journal(tmp_path: Path, suffix: str) -> Non
                 group.commit()
                 store.flush()
                 copy = copied(path, tmp_path, f"copy-{name}")
+
             with kafkalite.connect(copy) as again:
                 assert name in engine_of(again).read(groups)
                 assert {at: next_offset(again, name, at) for at in before} == before

@@ -312,7 +312,9 @@ def test_recorded_history_is_loaded(tmp_path: Path) -> None:
         recorder.annotate("fault", step="write")
         recorder.writes(1)
         recorder.reads()
+
     written, seen, refused, unknown, note, cut_short = load(path)
+
     assert isinstance(written, Write)
     assert written == Write(7, 1, 2, written.began, written.ended, True, "acknowledged", [(L, 5, 7)], (L, 5))
     assert isinstance(seen, Read)

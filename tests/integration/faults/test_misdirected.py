@@ -80,6 +80,7 @@ def test_a_block_of_the_journal(path: Path, unit: int, killed: bool) -> None:
     truth = small_store.make(path, killed=killed, segment_size=8 * unit if unit == SECTOR else 2 * unit)
     outcomes = {"error": 0, "whole": 0, "torn end": 0, "wrong": 0}
     bad = []
+
     for file in small_store.journal_files(path):
         if file.name == "superblock":
             continue
@@ -93,6 +94,7 @@ def test_a_block_of_the_journal(path: Path, unit: int, killed: bool) -> None:
                     bad.append((file.name, name, hit))
             outcomes[got] += 1
             LEDGER.fault(f"derive {path.name} {killed}", f"{file.name}:{hit}", f"{name} {unit}")
+
     assert bad == []
     assert outcomes["error"] > outcomes["whole"]
     LEDGER.acknowledged(truth.record_count)
@@ -250,7 +252,7 @@ def test_canary_a_chain_that_does_not_cover_the_position(tmp_path: Path, monkeyp
 
 
 def test_canary_zeros_taken_for_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A scan that asks no witness loses what lies behind a lost block."""
+    """A scan that asks no witness loses what lies after a lost block."""
     truth = small_store.make(tmp_path / "s", killed=True)
     monkeypatch.setattr("kafkalite.storage.recovery.JournalScan._check_nothing_acknowledged", lambda *_: None)
     file = tmp_path / "s" / f"{1:020d}.segment"

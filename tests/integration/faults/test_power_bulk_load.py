@@ -60,6 +60,7 @@ def recorded(root: Path, rows: list[Flight]) -> Run:
     path = root / STORE_NAME
     machine = Machine(root, index=resolve(path).index)
     acknowledged: list[tuple[int, int]] = []
+
     with machine:
         store = kafkalite.connect(path)
         topic = store.topic(TOPIC, partitions=PARTITIONS)
@@ -72,10 +73,12 @@ def recorded(root: Path, rows: list[Flight]) -> Run:
         values = [[record.value or b"" for record in topic.read(number)] for number in range(PARTITIONS)]
         assert store.check().ok
         abandon(store)
+
     lines = [row.line for row in rows]
     assert sha256(weave(lines, values)) == sha256(lines)
     places = {line: number for number, line in enumerate(lines)}
     assert len(places) == len(lines)
+
     promises = [(0, []), (made, [0] * PARTITIONS)]
     promises += [
         (at, [bisect_left(partition, sent, key=places.__getitem__) for partition in values])
@@ -118,6 +121,7 @@ def verify_store(run: Run, cut: Cut, place: Path) -> None:
     LEDGER.fault(OPERATION, cut.moment, f"{cut.fate}, index {cut.index_kind}")
     promised = run.promised(cut.moment)
     LEDGER.acknowledged(sum(promised))
+
     path = place / STORE_NAME
     with Machine(place, cut.image, boot=1):
         put_beside(path, cut)
@@ -127,7 +131,9 @@ def verify_store(run: Run, cut: Cut, place: Path) -> None:
                 topic = store.topic(TOPIC, partitions=PARTITIONS)
                 recovered = values_of(topic)
                 compare(run, promised, recovered)
-                assert topic.append(b"on", partition=0).offset == len(recovered[0])
+
+                appended = topic.append(b"on", partition=0)
+                assert appended.offset == len(recovered[0])
                 report = store.check()
                 assert report.ok, str(report)
         except (kafkalite.KafkaliteError, AssertionError) as error:

@@ -57,21 +57,27 @@ def test_a_fault_at_every_step(original: tuple[Path, object], tasks: Tasks, name
         (folder := source.parent / "run").mkdir()
         path = copy(source, folder / name)
         store = kafkalite.connect(path)
+
         is_done = False
         with WholeLinks(kind, at) as fault, contextlib.suppress(Crash, KafkaliteError):
             is_done = not store.compact(purge=True).problems
         assert not (is_done and search_store(path, GONE)), fault.struck
+
+        # A second purge completes the first.
         tasks.forget()
         if kind.is_crash:
             abandon(store)
             store = kafkalite.connect(path)
         with store:
-            assert store.compact(purge=True).problems == ()
+            report = store.compact(purge=True)
+            assert report.problems == ()
             verify_purged(store, path, expected)
+
         shutil.rmtree(folder)
         if fault.struck is None:
             break
         LEDGER.fault(f"purge {name}", f"{at} {fault.struck}", kind.name)
+
     assert at > 10
 
 

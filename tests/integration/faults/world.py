@@ -264,7 +264,7 @@ class World:
 
 
 def another_boot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From now on the machine says that it was started anew."""
+    """From now on the machine says that it was restarted."""
     boot_id = os.urandom(16)
     monkeypatch.setattr(disk, "boot_id", lambda: boot_id)
 

@@ -21,6 +21,7 @@ def test_a_killed_mirror_copies_each_record_once(tmp_path: Path, seed: int, kill
     with kafkalite.connect(source) as store:
         store.topic("orders", partitions=3)
         store.topic("users", partitions=2)
+
     with procs.python(WRITE, source, seed) as writer, procs.python(READ, source) as reader:
         writer.wait_for("ready")
         reader.wait_for("is a member")
@@ -29,14 +30,18 @@ def test_a_killed_mirror_copies_each_record_once(tmp_path: Path, seed: int, kill
                 mirror.wait_for("")
                 time.sleep(draw.random() * 0.1)
                 mirror.kill()
+
         with kafkalite.connect(source) as store:
             while sum(map(len, rows(store).values())) <= 100 * kills:
                 time.sleep(0.01)
         writer.kill()
         reader.kill()
+
     with kafkalite.connect(source) as store:
         store.admin.groups()  # commits what the dead reader had confirmed
-    assert Mirror(source, target).run(until="end").lag == 0
+    status = Mirror(source, target).run(until="end")
+
+    assert status.lag == 0
     with kafkalite.connect(source) as store, kafkalite.connect(target) as copy:
         assert rows(copy) == rows(store)
         assert offsets(copy, "billing") == offsets(store, "billing")

@@ -30,6 +30,7 @@ def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) 
     ):
         topic = store.topic("t", partitions=3)
         until(lambda: is_listening(port))
+
         producer = Producer(address | {"transactional.id": "writer"})
         producer.init_transactions(60)
         for batch, end in (([b"aborted"], producer.abort_transaction), (values[:1000], producer.commit_transaction)):
@@ -40,6 +41,7 @@ def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) 
             end(60)
         del producer, end
         topic.append_many(values[1000:])
+
         consumer = Consumer(address | {"group.id": "g", "auto.offset.reset": "earliest"})
         consumer.subscribe(["t"])
         received: list[bytes | None] = []
@@ -48,6 +50,7 @@ def test_confluent_kafka_shares_a_served_store_with_a_local_process(path: Path) 
         )
         consumer.close()
         server.kill()
+
         assert sorted(received) == sorted(record.value for record in topic.read()) == sorted(values)
         assert backlog(store.admin.groups("g")[0]) == 0
         assert store.check().ok

@@ -27,6 +27,7 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
         store.topic("copies")
         store.topic("latest", cleanup_policy="compact")
         store.topic("expiring", retention_bytes=1 << 20)
+
     running: dict[int, Child] = {}
     kills: Counter[str] = Counter()
     with contextlib.ExitStack() as stack:
@@ -38,6 +39,7 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
                 running[place] = function(f"{ROLES}:{CAST[place]}", path, *own)
             for place in missing:
                 running[place].wait_for("ready")
+
             time.sleep(chance.random() / 5)
             for place in list(running) if turn % 5 == 1 else chance.sample(list(running), 2):
                 with running.pop(place) as child:
@@ -46,6 +48,7 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
                 kills[CAST[place]] += 1
             if kills.total() >= kill_count:
                 break
+
     with function(f"{ROLES}:copy", path, "end") as last:
         last.succeed(timeout=300)
     print(f"kills: {dict(kills)}, acknowledged: {verify(path, set(AckFile(acks).read()))}")

@@ -85,6 +85,7 @@ class Worker:
         log = logging.getLogger("kafkalite")
         log.addHandler(_Listener(self))
         log.propagate = False
+
         while not self.is_over():
             try:
                 self.begin()
@@ -97,6 +98,7 @@ class Worker:
             finally:
                 heal()
                 self._board[self._cell] = 0
+
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         signal.signal(signal.SIGINT, signal.SIG_IGN)
 
@@ -316,7 +318,7 @@ def _write_beside(worker: Worker, writer: Writer) -> None:
 
 
 def _fork(worker: Worker, store: kafkalite.Store) -> None:
-    """A child that goes on with the store it inherited."""
+    """A child that continues with the store it inherited."""
     pid = os.fork()
     if pid:
         os.waitpid(pid, 0)

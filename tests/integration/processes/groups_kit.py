@@ -26,7 +26,7 @@ PARTITIONS: Final = 8
 READY = 0
 PRODUCED = 1
 STOPS = 2
-"""Cells of the board; members' own cells come behind."""
+"""Cells of the board; members' own cells come after them."""
 FIRST_MEMBER: Final = 8
 SLACK_US: Final = 2000
 """Between a record's timestamp, in whole ms, and the clock of the notes."""
@@ -82,7 +82,7 @@ def member(store: kafkalite.Store, log: Path, number: int, board: Board, setting
             for record in group.records(until=None, timeout=0.02):
                 notes.append(number, record.partition, record.offset, now_us())
                 if board[FIRST_MEMBER + number]:
-                    group.stop()  # not `break`, which would leave the record in hand to be repeated
+                    group.stop()  # not `break`, which would leave the in-flight record to be repeated
 
 
 class Handled(NamedTuple):
@@ -170,7 +170,7 @@ def assert_all_handled(lines: Sequence[Handled], ends: dict[int, int], deaths: i
 
 
 def assert_in_order(lines: Sequence[Handled]) -> None:
-    """Each member handles a partition's records in order, but for those that it was given anew."""
+    """Each member handles a partition's records in order, but for those that it was given again."""
     last: dict[tuple[int, int], int] = {}
     for line in lines:
         place = line.member, line.partition
@@ -257,6 +257,7 @@ def turmoil(crowd: Crowd, chance: random.Random, events: int, pause_s: float) ->
         if len(others) > 4:
             what = chance.choice(["leave", "kill"])
         done[what] += 1
+
         if what == "join":
             count = chance.choice([1, 1, 2])
             threads[crowd.join(count)] = count
@@ -281,11 +282,13 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
     crowd.join()
     crowd.join()
     until(lambda: len({line.member for line in handled(log)}) == 2, "both members that stay have begun")
+
     quiet = now_us()
     time.sleep(max(1.0, pause_s * 10))
     start = now_us()
     done = turmoil(crowd, chance, events, pause_s)
     end = now_us()
+
     board[STOPS] = 1
     results(producers)
     with kafkalite.connect(path) as store:
@@ -293,6 +296,7 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
     until(lambda: len({(line.partition, line.offset) for line in handled(log)}) >= sum(ends.values()), "all is handled")
     for number in list(crowd.running):
         crowd.leave(number)
+
     lines = handled(log)
     repeats = assert_all_handled(lines, ends, crowd.kills).total() - sum(ends.values())
     assert_in_order(lines)
@@ -301,6 +305,7 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
         f"{events} events {dict(done)}: {len(lines)} records handled, {repeats} repeats of {crowd.kills} members "
         f"killed, {len(owners.members)} members, {owners.changes} changes of assignments, no partition owned twice"
     )
+
     there = times_there(produced)
     since = now_us() - clock.now_ms() * 1000
     for number in (0, 1):
@@ -312,6 +317,7 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
             f"member {number}: longest gap {in_quiet:.0f} ms in quiet; in turmoil {unmoved:.0f} ms where nothing of it "
             f"moved, {in_all:.0f} ms in all"
         )
+
     with kafkalite.connect(path) as store:
         with store.consumer_group("g", "t") as group:
             assert len(group.members()) == 1

@@ -21,7 +21,7 @@ LATE = 3
 
 
 def close_during_preparation(path: Path, acks: Path, board: Board) -> None:
-    """The background thread is preparing the next segment when the store is closed. It goes on after the next opening,
+    """The background thread is preparing the next segment when the store is closed. It resumes after the next opening,
     unless closing waits for it.
     """
 
@@ -101,7 +101,7 @@ def close_under_threads(path: Path, directory: Path, rounds: int) -> None:
     assert not strange, [f"{type(error).__name__}: {error}" for error in strange]
 
 
-# Once broken: an append that overlaps the closing is acknowledged, and lost behind the seal.
+# Once broken: an append that overlaps the closing is acknowledged, and lost after the seal.
 def test_closed_while_threads_append_and_read(fork: Fork, place: Path, tmp_path: Path) -> None:
     fork(history.create, place, segment_bytes=512 * 1024, durability="none").result()
     closer: Forked = fork(close_under_threads, place, tmp_path, 15)

@@ -49,6 +49,7 @@ def test_any_process_delivers_what_a_dead_one_has_scheduled(tmp_path: Path, role
             records = stack.enter_context(join("g", jobs)).records(until=None, timeout=60)
         else:
             records = jobs.read(until=None, timeout=60)
+
         with procs.python(SCHEDULE, path) as scheduler:
             if role == "writer":
                 scheduler.succeed()
@@ -56,6 +57,7 @@ def test_any_process_delivers_what_a_dead_one_has_scheduled(tmp_path: Path, role
                 with procs.python(WAIT_READ_ONLY, path) as reader:
                     reader.succeed()
             record = next(records)
+
         assert record.value == b"job"
         assert record.timestamp_ms <= clock.now_ms()
 

@@ -259,7 +259,7 @@ def test_the_parents_locks_outlive_its_child(fork: Fork, board: Board, place: Pa
 
 
 def parent_to_be_killed(path: Path, directory: Path, board: Board) -> None:
-    """A child that goes on after its parent was killed."""
+    """A child that continues after its parent was killed."""
     store = kafkalite.connect(path)
     scribe = history.Scribe(store, 1, AckFile(directory / "acks-1"))
     scribe.write()
@@ -297,6 +297,7 @@ def test_stores_and_topics_passed_to_multiprocessing(place: Path, method: str) -
     with kafkalite.connect(place) as store:
         topic = store.topic("numbers", partitions=2, key=str, value=int)
         topic.append(0, partition=0)
+
         processes = [
             context.Process(target=kafkalite.Topic.append, args=(topic, 1), kwargs={"partition": 0}),
             context.Process(target=kafkalite.Store.topic, args=(store, "made by a child".replace(" ", "-"))),
@@ -306,9 +307,11 @@ def test_stores_and_topics_passed_to_multiprocessing(place: Path, method: str) -
         for process in processes:
             process.join(60)
         assert [process.exitcode for process in processes] == [0, 0]
+
         with ProcessPoolExecutor(2, mp_context=context) as pool:
             done = list(pool.map(topic.append, [2, 3, 4], timeout=60))
         assert {type(outcome).__name__ for outcome in done} == {"RecordMetadata"}
+
         topic.append(5, key="five")
         assert sorted(record.value for record in topic.read()) == [0, 1, 2, 3, 4, 5]
         assert store.topics() == ["made-by-a-child", "numbers"]

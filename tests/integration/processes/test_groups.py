@@ -172,14 +172,18 @@ def test_a_stopped_member_is_fenced_and_comes_back(fork: Fork, board: Board, scr
     settings = {"session_timeout_ms": 1200, "auto_commit_interval_ms": 10}
     stopped = fork(hang_in, path, log, board, 0, settings)
     until(lambda: len(handled(log)) > 5, "the first one works")
+
     stopped.stop_outside_locks(path)
     other = fork(hang_in, path, log, board, 1, settings)
     until(lambda: {line.partition for line in handled(log) if line.member == 1} == set(range(PARTITIONS)), "all move")
+
     stopped.signal(signal.SIGCONT)
     until(lambda: len({(line.partition, line.offset) for line in handled(log)}) == 800, "all is handled")
     back_at = len(handled(log))
     board[FIRST_MEMBER] = board[FIRST_MEMBER + 1] = 1
-    assert results([stopped, other])
+    outcomes = results([stopped, other])
+
+    assert outcomes
     assert back_at >= 800
     repeats = assert_all_handled(handled(log), dict.fromkeys(range(PARTITIONS), 100), deaths=3)
     print(f"{repeats.total() - 800} repeats of one fencing")
@@ -199,6 +203,7 @@ def test_a_process_that_had_no_members_for_long_is_not_taken_for_a_stopped_one(
             store.topic("t").append(b"x", partition=partition)
     neighbor = fork(consume, path, log, 0, board, {})
     until(lambda: board[READY] == 1, "the neighbor watches")
+
     lost: list[object] = []
     with kafkalite.connect(path) as store:
         settings: dict[str, Any] = {"session_timeout_ms": 1100, "on_lost": lambda *_: lost.append(1)}
@@ -213,6 +218,7 @@ def test_a_process_that_had_no_members_for_long_is_not_taken_for_a_stopped_one(
                 for _ in range(4):
                     group.poll(timeout=0.05)
             stood_still = bool(lost) and time.monotonic() - began > 1  # then it was stopped, and this proves nothing
+
         assert not lost
         board[FIRST_MEMBER] = 1
         neighbor.result()

@@ -35,7 +35,7 @@ def run_embedded(directory: Path, setup: str) -> dict[str, str]:
     code = f"import sys; {setup}; sys.path.append({kit!r}); import packaged_application as shop; shop.main()"
     done = subprocess.run([sys.executable, "-c", code], cwd=directory, capture_output=True, text=True, check=False)
     assert done.stderr == ""
-    assert (directory / "restarted").exists() is False
+    assert not (directory / "restarted").exists()
     return json.loads(done.stdout)
 
 

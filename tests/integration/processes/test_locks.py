@@ -25,7 +25,7 @@ READ = 2
 
 
 def stopped_at(path: Path, acks: Path, stage: str) -> None:
-    """An append that stops itself before a step, and goes on when it is continued."""
+    """An append that stops itself before a step, and resumes when it is continued."""
     with kafkalite.connect(path) as store:
         scribe = history.Scribe(store, 1, AckFile(acks))
 

@@ -186,14 +186,17 @@ def test_a_disk_full_under_the_index_refuses_all_and_kills_nobody(
         lambda: all(board[READY + writer] or not process.is_running() for writer, process in enumerate(writers, 1)),
         "all",
     )
+
     fill(small_disk)
     board[GO] = 1
     until(
         lambda: all(board[FULL + writer] or not process.is_running() for writer, process in enumerate(writers, 1)),
         "errors",
     )
+
     make_room(small_disk)
     board[FREED] = 1
+
     for writer in writers:
         assert "free space" in writer.result()
     proof = fork(history.prove, path, list(history.ack_paths(tmp_path))).result()

@@ -51,6 +51,7 @@ def work(path: Path, log: Path, seed: int) -> int:
     notes = AckFile(log)
     pid = os.getpid()
     handled = 0
+
     with (
         kafkalite.connect(path) as store,
         store.share_group("g", ["jobs"], max_delivery_count=MAX_DELIVERIES, dead_letter="dead") as group,
@@ -61,6 +62,7 @@ def work(path: Path, log: Path, seed: int) -> int:
             if chance.random() < 0.02:
                 time.sleep(chance.random() / 50)
             handled += 1
+
             if chance.random() < 0.05 and record.delivery_count == 1:
                 notes.append(pid, RELEASED, *where, now_us())
                 group.release(record)
@@ -113,6 +115,7 @@ def test_workers_that_are_killed_and_replaced_lose_nothing_and_take_nothing_twic
     chance = random.Random(seed)
     fork(fill, path, count).result()
     workers = [fork(work, path, log, chance.randrange(2**32)) for _ in range(4)]
+
     deaths: dict[int, int] = {}
     for _ in range(25):
         time.sleep(chance.random() / 50)
@@ -124,10 +127,12 @@ def test_workers_that_are_killed_and_replaced_lose_nothing_and_take_nothing_twic
             break
         deaths[victim.pid] = at
         workers[number] = fork(work, path, log, chance.randrange(2**32))
+
     for worker in workers:
         if worker.wait() == 0:
             worker.result()
     fork(work, path, log, 0).result()
+
     assert fork(undone, path).result() == 0
     deliveries = assert_one_at_a_time(log, deaths)
     dead = fork(dead_letters, path).result()
@@ -269,7 +274,7 @@ def locked(path: Path) -> bool:
 
 
 def interrupted(path: Path) -> list[tuple[int, int]]:
-    """Ctrl-C while a record is in hand, then while it waits."""
+    """Ctrl-C while a record is in flight, then while it waits."""
     signal.signal(signal.SIGALRM, signal.default_int_handler)
     with kafkalite.connect(path) as store:
         jobs = store.topic("jobs")
@@ -313,6 +318,7 @@ def life(path: Path, acks: Path, step: int) -> int:
         jobs = store.topic("jobs")
         jobs.append_many([b"%d" % number for number in range(8)])
         notes.append(0, TAKEN)
+
         steps = die_at(step, note_beside(acks))
         with store.share_group("g", [jobs], max_delivery_count=2, dead_letter="dead") as group:
             records = group.poll(max_records=6)
@@ -334,6 +340,7 @@ def verify(path: Path, acks: Path, without_index: bool) -> dict[str, int]:
     if without_index:
         resolve(path).index.unlink()
     seen: Counter[int] = Counter()
+
     with kafkalite.connect(path) as store:
         assert store.check().ok
         with store.share_group("g", ["jobs"], max_delivery_count=5, dead_letter="dead") as group:
@@ -342,6 +349,7 @@ def verify(path: Path, acks: Path, without_index: bool) -> dict[str, int]:
             assert sum(group.lag().values()) == 0
         dead = [record.value for record in store.topic("dead").read()]
         assert store.check().ok
+
     assert max(seen.values(), default=1) == 1, "the one member left gets each once"
     if 1 in done:
         assert not seen.keys() & {0, 1}, "accepted and acknowledged as such: never again"

@@ -100,9 +100,12 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
             lambda: next(reader),
             *(producer.flush, transaction.commit, topic.end_offsets, store.topics, group.commit, group.poll),
         ]
+
         handle(lambda: outcomes.extend(map(outcome, calls)))
         interrupt_in("commit_all", "_finish")  # the accelerator calls only the latter
-        assert topic.append(b"interrupted").offset == 1
+        appended = topic.append(b"interrupted")
+
+        assert appended.offset == 1
         assert outcomes == [InterruptedCallError] * len(calls)
     assert values(target) == [b"before", b"interrupted"]
 

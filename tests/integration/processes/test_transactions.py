@@ -164,7 +164,7 @@ def test_transaction_raises_in_a_forked_child_and_its_exit_does_nothing(
 
 
 def take_and_die(path: Path) -> None:
-    """Two records handed out and not committed, and a third in hand."""
+    """Two records handed out and not committed, and a third in flight."""
     with kafkalite.connect(path) as store, store.consumer_group("g", ["in"], **MANUAL) as group:
         for record in group.records(until="end"):
             if record.offset == 2:

@@ -118,13 +118,16 @@ def generate_query(chance: random.Random, *, is_table: bool, partitions: int, ma
         "WHERE " + chance.choice([" AND ", " OR "]).join(f"({condition})" for condition in filters) if filters else ""
     )
     cities = ["city"] * bool(join)
+
     if chance.random() < 0.3:
         items = chance.sample(SCALARS, chance.randint(1, 3)) + cities + ["c::INTEGER"] * skips
         return Query(items, None, where, "", join, None, is_final=False, skips=skips)
+
     groups = chance.sample(GROUPS + cities * 5, chance.choice([0, 1, 1, 1, 2]))
     aggregates = chance.sample(ADDITIVE if is_table else ADDITIVE + EXTREMES, chance.randint(1, 3))
     items = [group for group in groups if chance.random() < 0.9] + aggregates + ["sum(c::INTEGER)"] * skips
     having = f"HAVING {chance.choice(HAVINGS)}" if chance.random() < 0.4 else ""
+
     window = None
     if not is_table and chance.random() < 0.45:
         size = chance.choice([4, 7, 10])
@@ -159,6 +162,7 @@ def reference(query: Query, rows: list[dict[str, Any]], *, is_table: bool) -> li
         query,
         items=[re.sub(r"(\w+)_by_offset\((\w)(, false)?\)", by_sorting, expression) for expression in query.items],
     )
+
     columns = TYPES | {"_key": "VARCHAR", "_partition": "INT", "_offset": "BIGINT", "ms": "BIGINT", "dead": "BOOLEAN"}
     database.register("texts", pa.table({"text": pa.array(map(json.dumps, rows), pa.string())}))
     typed = ", ".join(f"(text->>'{name}')::{kind} AS {name}" for name, kind in columns.items())
@@ -168,8 +172,10 @@ def reference(query: Query, rows: list[dict[str, Any]], *, is_table: bool) -> li
     if is_table:
         source = f"FROM ({source}) QUALIFY _offset = max(_offset) OVER (PARTITION BY _key)"
     database.execute(f"CREATE OR REPLACE TABLE records AS FROM ({source}) WHERE NOT dead")
+
     if query.window is None:
         return database.execute(query.text("records t")).fetchall()
+
     size, advance, grace = query.window
     closes = f"window_start + INTERVAL {size + grace} SECOND"
     source = f"""
@@ -202,9 +208,11 @@ class Case:
     """A topic with generated records, and a query over it."""
 
     def __init__(self, store: kafkalite.Store, seed: int, *, is_persistent: bool) -> None:
-        self.store, self.chance = store, random.Random(seed)
+        self.store = store
+        self.chance = random.Random(seed)
         chance = self.chance
-        self.is_table, partitions = chance.random() < 0.4, chance.choice([1, 1, 3])
+        self.is_table = chance.random() < 0.4
+        partitions = chance.choice([1, 1, 3])
         self.query = generate_query(chance, is_table=self.is_table, partitions=partitions, may_skip=is_persistent)
         self.topic = store.topic("t", partitions=partitions, cleanup_policy="compact" if self.is_table else "delete")
         self.rows: list[dict[str, Any]] = []
@@ -229,8 +237,10 @@ class Case:
                 "c": chance.choice(["1", "20", "3", None, "n/a"]),
                 "b": chance.choice([True, False, None]),
             }
+
             if self.rows and chance.random() < 0.2:
                 del value[chance.choice(list(value))]
+
             is_dead = bool(self.rows) and chance.random() < (0.25 if self.is_table else 0.1)
             key = f"k{chance.randrange(7)}"
             ms = START_MS + 1500 * len(self.rows) - chance.randrange(9000)
@@ -261,12 +271,14 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
     statement = statement.format("WITH (on_error = 'skip')" * query.skips, query.streaming())
     store.sql(statement)
     (definition,) = Catalog(store).queries.values()
+
     for rounds_left in reversed(range(4)):
         case.append(chance.randrange(14))
         with Run(store, definition, ()) as run:
             for _ in range(chance.randrange(5) if rounds_left else 1000):
                 if run.lag:
                     run.step()
+
         (group,) = store.admin.groups()
         if not (run.lag and query.is_final and case.topic.partition_count > 1):  # then windows close later
             ends = {partition.partition: partition.committed or 0 for partition in group.partitions}
@@ -274,6 +286,7 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
             expected = case.expected(ends)
             is_pending = run.lag and query.groups == [] and not run.counts["read"] and not actual
             assert is_pending or actual == expected, f"seed {seed}: {statement}\n{actual}\n{expected}"
+
         if not run.lag and not query.skips and chance.random() < 0.2:
             store.compact()
     assert not run.lag

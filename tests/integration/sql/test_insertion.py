@@ -50,6 +50,7 @@ def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: i
     items = [f"item {number}" for number in range(20)]
     with kafkalite.connect(path, durability="interval") as store:
         orders = store.topic("orders", partitions=3, value=kafkalite.JSON)
+
         interrupted = 0
         for _ in range(TURNS):
             values = [{"item": chance.choice(items), "amount": chance.randrange(100)} for _ in range(300)]
@@ -65,12 +66,15 @@ def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: i
                 child.stdout.close()
             interrupted += any(group.lag for group in store.admin.groups())
         assert interrupted > TURNS / 4
+
         catch_up(store, LARGE)
         catch_up(store, TOTALS)
+
         expected = [record.value for record in orders.read()]
         large = store.topic("large", value=kafkalite.JSON)
         expected_counts = Counter((value["item"], value["amount"]) for value in expected if value["amount"] > 50)
         assert Counter((record.value["item"], record.value["amount"]) for record in large.read()) == expected_counts
+
         totals = {key: (value["n"], value["total"]) for key, value in latest(store, "totals").items()}
         counts = Counter(value["item"] for value in expected)
         sums = {item: sum(value["amount"] for value in expected if value["item"] == item) for item in items}

@@ -36,31 +36,35 @@ def fill_up(topic: kafkalite.Topic[bytes, bytes | None], acknowledged: list[byte
 @pytest.mark.parametrize("size", [100, 20_000])
 @in_mount_namespace
 def test_full_disk_raises_and_loses_nothing(tmp_path: Path, durability: str, name: str, size: int) -> None:
-    """Full under the journal or under the index: an error that says so, nothing lost, and on it goes afterwards."""
+    """Full under the journal or under the index: an error that says so, nothing lost, and writes resume afterwards."""
     small_disk = mount_tmpfs(tmp_path / "disk", "4m")
     ballast = small_disk / "ballast"
     ballast.write_bytes(bytes(2 << 20))
     with kafkalite.connect(small_disk / name, durability=durability) as store:  # type: ignore[arg-type]
         topic = store.topic("t", partitions=4)
         acknowledged: list[bytes] = []
+
         with pytest.raises(StoreFullError, match="free space"):
             fill_up(topic, acknowledged, size)
         assert values(store) == acknowledged
+
         for _ in range(3):
             with pytest.raises((StoreFullError, StoreFailedError)):
                 topic.append_many([bytes(100_000)] * 20, partition=1)
         assert values(store) == acknowledged
+
         ballast.unlink()
         mount("-o", "remount,size=64m", small_disk)
         topic.append(b"goes on", partition=0)
         assert values(store) == [*acknowledged, b"goes on"]
         assert store.check().ok
+
     with kafkalite.connect(small_disk / name) as store:
         assert values(store) == [*acknowledged, b"goes on"]
         assert store.check().ok
 
 
-# Fails (SIGBUS) as long as LMDB makes its lock file without space behind it.
+# Fails (SIGBUS) as long as LMDB makes its lock file without allocating its space.
 @pytest.mark.matrix
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("name", ["store.klite", "store"])
@@ -87,20 +91,26 @@ def test_closing_the_lmdb_lock_file_is_harmless(path: Path) -> None:
         store.topic("t").append(b"parent")
         place = resolve(path)
         write = engine_of(store).locks.write
+
         with write.threads:
             write.take(60)
             for file in (place.index_lock, place.index, place.file):
                 file.open("rb").close()
+
+            # The write lock is still held, so another process has to wait.
             with python(APPEND, path) as child:
                 fd = disk.open_file(place.file, write=True)
-                assert not disk.try_lock(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
+                is_acquired = disk.try_lock(disk.lock_call(fd, locks.FIRST_BYTE + locks.WRITE))
+                assert not is_acquired
                 disk.close(fd)
                 threading.Event().wait(0.3)
                 assert child.is_running()
                 assert child.lines == []
+
                 write.release()
                 assert child.wait_for("end") == "end 1"
                 assert child.wait() == 0
+
         assert values(store) == [b"parent", b"child"]
         assert store.check().ok
 

@@ -49,6 +49,7 @@ def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[s
     path = volume / name
     chooser = random.Random(seed)
     records = kept = kills = used = length = 0
+
     while records < megabytes * 10_000:
         with python(WRITER, path, str(BOUND)) as writer:
             for _ in range(chooser.randrange(1, 60)):
@@ -58,6 +59,7 @@ def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[s
             time.sleep(chooser.random() / 10)
             writer.kill()
         kills += 1
+
     with kafkalite.connect(path) as store:
         assert store.check().ok
         assert [int(record.value) for record in store.topic("permanent").read()][:kept] == [*range(kept)]
@@ -98,18 +100,22 @@ def on_a_full_disk(tmp_path: Path, name: str, is_own: bool) -> None:
         second = store.topic("second", key_index=True)
         for _ in range(3):
             first.append_many(MEGABYTE)
+
         if not is_own:
             fill_up(volume)
         with pytest.raises(kafkalite.StoreFullError, match="is full"):  # noqa: PT012  (until it is)
             for number in range(1000):
                 second.append_many(MEGABYTE[:2000], keys=[b"%d %d" % (number, key) for key in range(2000)])
         ends = second.end_offsets()
+
+    # The disk is filled again before each step, in case the previous one has freed space.
     fill_up(volume)
     with kafkalite.connect(volume / name) as store, kafkalite.serve(store, port=0) as server:
         with kafkalite.connect(f"kafka://{server.bootstrap}") as remote:
             assert remote.topic("second").end_offsets() == ends
             fill_up(volume)
             remote.topic("first").delete_records({0: 100})
+
         fill_up(volume)
         store.compact()
         store.delete_topic("second")

@@ -139,6 +139,7 @@ class Round:
     def step(self) -> None:
         draw = self.random.random()
         who = self.random.choice([*TRANSACTIONAL, "idempotent", "embedded"])
+
         if draw < 0.62:
             self.write(who, self.random.choice(TOPICS))
         elif draw < 0.80:
@@ -220,6 +221,7 @@ class Round:
             before = dict(counters)
             rival_value = chance.choice([None, 1])
             is_stale = rival in (read, written) and (rival in counters or rival_value is not None)
+
             try:
                 with self.store.transaction() as transaction:
                     records = [transaction.get(topic, key) for key in (read, written)]
@@ -238,6 +240,7 @@ class Round:
                 assert not is_stale
                 counters[written] = total
                 self.counts["updates of counters"] += 1
+
         assert {record.key: record.value for record in topic.items()} == counters
 
     def update_events(self) -> None:
@@ -251,6 +254,7 @@ class Round:
             values = by_key(state.events).get(key, [])
             assert [record.value for record in topic.read(key=key)] == values
             assert [record.value for record in topic.tail(2, key=key)] == values[-2:]
+
             if draw < 0.7:
                 new = [
                     (chance.choice(EVENT_KEYS), b'{"n":%d}' % chance.getrandbits(60))
@@ -259,7 +263,8 @@ class Round:
                 topic.append_many([value for _, value in new], keys=[key for key, _ in new])
                 state.events += new
             elif draw < 0.8:
-                assert topic.delete_key(key) == len(values)
+                deleted = topic.delete_key(key)
+                assert deleted == len(values)
                 state.projected -= sum(event_key == key for event_key, _ in state.events[: state.projected])
                 state.events = [pair for pair in state.events if pair[0] != key]
                 self.counts["deleted keys"] += 1
@@ -272,10 +277,13 @@ class Round:
                     projected = [(record.key, record.value) for record in group.records(until="end", max_records=5)]
                 assert projected == state.events[state.projected :][:5]
                 state.projected += len(projected)
+
         assert pairs_of(self.store, "events") == self.fetch("events", 0, {0: 0}) == state.events
         rows = self.store.sql("SELECT _value_bytes FROM events WHERE _key = ? ORDER BY _offset", [key.decode()])
         assert [value for (value,) in rows] == by_key(state.events).get(key, [])
-        assert Mirror(self.path, self.folder / "copy.klite", ["events"]).run(until="end").lag == 0
+
+        status = Mirror(self.path, self.folder / "copy.klite", ["events"]).run(until="end")
+        assert status.lag == 0
         state.mirrored += [pair for pair in state.events if pair not in state.mirrored]
         with kafkalite.connect(self.folder / "copy.klite") as mirrored:
             assert pairs_of(mirrored, "events") == state.mirrored
@@ -289,8 +297,10 @@ class Round:
     def repartition(self) -> None:
         if self.has_share_group:
             return
+
         for who in list(self.state.pending):
             self.end(who, is_commit=self.random.random() < 0.6)
+
         name = self.random.choice(TOPICS)
         if name == "log":
             self.consume(is_last=True)
@@ -299,9 +309,11 @@ class Round:
             for target in STATEMENTS.keys() & self.store.topics():
                 self.store.delete_topic(target)
             self.state.is_stale = bool(self.state.positions)
+
         self.store.close()
         kafkalite.repartition(self.path, name, self.random.randint(1, 4))
         self.open()
+
         self.state.last_batches = {place: raw for place, raw in self.state.last_batches.items() if place[0] != name}
         for place in [place for place in self.state.sequences if place[1] == name]:
             del self.state.sequences[place]
@@ -388,6 +400,7 @@ class Round:
                 raise got
             if not got.batches:
                 return pairs
+
             aborted = sorted(got.aborted, key=lambda transaction: transaction.first_offset)
             hidden = set()
             for raw in got.batches:
@@ -401,6 +414,7 @@ class Round:
                     rows = zip(columns.offsets, columns.keys, columns.values, strict=True)
                     pairs += [(key, value) for offset, key, value in rows if offset >= positions[number]]
                 positions[number] = header.last_offset + 1
+
             # As in Kafka, a reader misses a tombstone if it takes longer than `delete_retention_ms`.
             if self.pace.random() < 0.02 and topic.settings["delete_retention_ms"]:
                 self.store.compact()
@@ -445,10 +459,12 @@ class Round:
             self.delete_copy(name)
             status = Mirror(self.path, target, [name]).run(until="end")
             self.counts["mirror conflicts"] += 1
+
         self.may_conflict.discard(name)
         open_here = {serial for serials in self.state.pending.values() for serial in serials}
         is_open = any(topic == name and serial in open_here for topic, _, serial in self.state.history)
         assert (status.lag > 0) == is_open
+
         with kafkalite.connect(target) as mirrored:
             if name == "log":
                 assert by_key(pairs_of(mirrored, name)) == by_key(pairs_of(self.store, name))

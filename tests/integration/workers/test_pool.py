@@ -82,6 +82,7 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
     topic.append(b"a")
     topic.append(b"bad", key=b"k", headers=[("trace", b"\x00\xff")], timestamp_ms=123)
     topic.append(b"c")
+
     status = pool.run(
         store.consumer_group("g", "jobs"),
         handlers.fail_at_bad,
@@ -90,18 +91,21 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
         dead_letter="dead",
         until="end",
     )
+
     assert values("began") == ["a", "bad", "bad", "c"]
     (letter,) = store.topic("dead").read()
     assert letter.key == b"k"
     assert letter.value == b"bad"
     assert letter.timestamp_ms > 123
     assert letter.headers[0] == ("trace", b"\x00\xff")
+
     letter_headers = headers(letter)
     assert "in fail_at_bad" in letter_headers.pop("traceback")
     assert letter_headers == {
         "topic": "jobs", "partition": "0", "offset": "1", "group": "g", "delivery.count": "2",
         "message": "failed 2 times, most recently with ValueError: this one is bad",
     }  # fmt: skip
+
     assert committed(store) == [3]
     assert status.handled == 2
     assert status.letters == 1

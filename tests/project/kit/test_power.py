@@ -225,6 +225,7 @@ def test_every_change_is_recorded_in_order(tmp_path: Path) -> None:
         disk.flush_directory(tmp_path / "a")
         disk.unlink(tmp_path / "a" / "other")
         disk.unlink(tmp_path / "a" / "never")
+
     inode = machine.changes[2].inode
     assert machine.changes == [
         Change("mkdir", name="a"),
@@ -306,6 +307,7 @@ def test_an_image_comes_back_as_it_was_under_another_boot(tmp_path: Path) -> Non
     root.mkdir()
     place.mkdir()
     (place / "left over").write_bytes(b"x")
+
     with Machine(root) as machine:
         store = kafkalite.connect(root / "s")
         store.topic("t").append(b"value")
@@ -313,6 +315,7 @@ def test_an_image_comes_back_as_it_was_under_another_boot(tmp_path: Path) -> Non
         boot = disk.boot_id()
         identity = disk.path_identity(root / "s" / "superblock")
         store.close()
+
     with Machine(place, image, boot=1) as again:
         assert again.image() == image
         assert disk.path_identity(place / "s" / "superblock") == identity
@@ -320,6 +323,7 @@ def test_an_image_comes_back_as_it_was_under_another_boot(tmp_path: Path) -> Non
         with kafkalite.connect(place / "s", create=False) as store:
             assert [record.value for record in store.topic("t").read()] == [b"value"]
             assert store.check().ok
+
     assert not (place / "left over").exists()
 
 

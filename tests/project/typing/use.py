@@ -152,7 +152,8 @@ def pass_on(
     assert_type(tx.get("names", raw.key), Record[bytes, bytes | None] | None)
     assert_type(names.get(record.key), Record[str, str] | None)
     names.delete_key(record.key)
-    appended, sent = names.append("a", delay=1), tx.send(names, "a", delay=1)
+    appended = names.append("a", delay=1)
+    sent = tx.send(names, "a", delay=1)
     names.cancel(appended.schedule_id)
     tx.cancel(names, sent.schedule_id)
     tx.get(names, raw.key)  # type: ignore[misc]  # error

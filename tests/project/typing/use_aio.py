@@ -102,7 +102,8 @@ async def pass_on(
     assert_type(await tx.get("names", raw.key), Record[bytes, bytes | None] | None)
     assert_type(await names.get(record.key), Record[str, str] | None)
     await names.delete_key(record.key)
-    appended, sent = await names.append("a", delay=1), await tx.send(names, "a", delay=1)
+    appended = await names.append("a", delay=1)
+    sent = await tx.send(names, "a", delay=1)
     await names.cancel(appended.schedule_id)
     await tx.cancel(names, sent.schedule_id)
     await tx.get(names, raw.key)  # type: ignore[misc]  # error

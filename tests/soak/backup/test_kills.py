@@ -82,18 +82,22 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
     reported_commits = 0
     path = tmp_path / "host" / "shop.klite"
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
-        store.topic("orders"), store.topic("copies")
+        store.topic("orders")
+        store.topic("copies")
         Uploader(store, url).sync()
+
     for number in range(ROUNDS):
         acknowledged, reported_ms = run_and_kill(path, url, number, draw)
         shutil.rmtree(path.parent)
         path = path.with_name(draw.choice(["shop.klite", "shop"]))
         restore(url, path)
+
         with kafkalite.connect(path, create=False) as store:
             assert store.check().ok
             orders = [record.value for record in store.topic("orders").read()]
             assert orders == [record.value for record in store.topic("copies").read()]
             offsets = [partition.committed for group in store.admin.groups() for partition in group.partitions]
+
         assert len(history) <= len(orders) <= max(acknowledged, default=len(history) - 1) + 2
         history += [b"%d %d" % (number, offset) for offset in range(len(history), len(orders))]
         assert orders == history
@@ -103,6 +107,7 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
         assert max(reported, default=-1) < max(offsets, default=0)
         lost = [time_ms for offset, time_ms in acknowledged.items() if offset >= len(orders)]
         lost_seconds.append((max(lost) - min(lost)) / 1000 if lost else 0)
+
     assert reported_commits > ROUNDS
     generations = Bucket(url).sizes("generations")
     print(
@@ -114,10 +119,15 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
 
 def test_the_server_refuses_a_second_put_and_wrong_credentials(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bucket = Bucket(f"{BUCKET}/once")
-    assert bucket.create("name", b"first") is True
-    assert bucket.create("name", b"second") is False
+
+    is_first_created = bucket.create("name", b"first")
+    is_second_created = bucket.create("name", b"second")
+
+    assert is_first_created is True
+    assert is_second_created is False
     assert bucket.get("name") == b"first"
     assert bucket.get("other") is None
+
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
     with kafkalite.connect(tmp_path / "shop.klite") as store, pytest.raises(AuthenticationError) as caught:
         Uploader(store, bucket.url).start()

@@ -121,12 +121,14 @@ def judge(events: Log, copies: Log, said: list[tuple[str, list[str]]]) -> tuple[
     problems = [f"{value} is there {count} times" for value, count in events.counts.items() if count > 1]
     if copies.counts != events.counts:
         problems += [f"copied too often: {copies.counts - events.counts}", f"lost: {events.counts - copies.counts}"]
+
     outcomes: dict[str, str] = {}
     for role, lines in said:
         for place, value in places(lines, "acked"):
             counts["acknowledged"] += 1
             if events.records.get(place) != value:
                 problems.append(f"{role}: {value} was acknowledged at {place}, where {events.records.get(place)} is")
+
         last = defaultdict[int, int](lambda: -1)
         for (partition, offset), value in places(lines, "read"):
             counts["read"] += 1
@@ -135,10 +137,12 @@ def judge(events: Log, copies: Log, said: list[tuple[str, list[str]]]) -> tuple[
             if offset <= last[partition]:
                 problems.append(f"{role} read {partition}, {offset} after {last[partition]}")
             last[partition] = offset
+
         for line in lines:
             word, _, name = line.partition(" ")
             if word in ("begun", "committed", "aborted"):
                 outcomes[name] = word
+
     for name, outcome in outcomes.items():
         counts[f"transactions {outcome}"] += 1
         parts = sum(events.counts[f"{name}.{part}"] for part in range(PARTS))
@@ -154,17 +158,20 @@ def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
     with kafkalite.connect(path) as store:
         for name in (EVENTS, COPIES):
             store.topic(name, partitions=PARTITIONS)
+
         processes = Processes(path)
         try:
             for _ in range(KILLS):
                 processes.start_absent()
                 processes.kill_any(chance)
+
             processes.start_absent()
             time.sleep(1)
             processes.keep("server", "copier")
             for name in ("transactor", "other-transactor"):  # the new claim aborts what they left
                 with store.producer(transactional_id=name) as producer, producer.transaction() as transaction:
                     transaction.send(EVENTS, f"end of {name}".encode())
+
             events = Log(store, EVENTS)
             ends = time.monotonic() + PATIENCE_S
             while len(Log(store, COPIES)) < len(events) and time.monotonic() < ends:
@@ -172,8 +179,10 @@ def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
                 time.sleep(0.5)
         finally:
             processes.close()
+
         counts, problems = judge(events, Log(store, COPIES), processes.said)
         assert store.check().ok
+
     shown = ", ".join(f"{count:,} {what}" for what, count in counts.items())
     print(f"{KILLS} kills in {time.monotonic() - begin:.0f} s: {shown}; {len(problems)} problems")
     print(*processes.complaints.most_common(10), sep="\n")

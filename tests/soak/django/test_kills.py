@@ -79,6 +79,7 @@ def checked_outcomes(
         record.key.decode() for topic in backend.task_store.topics.results.values() for record in topic.read()
     )
     assert finals == Counter(task_result.id for task_result in enqueued)
+
     outcomes: Counter[str] = Counter()
     for number, result in enumerate(enqueued):
         result.refresh()
@@ -87,6 +88,7 @@ def checked_outcomes(
         times = runs[number]
         own = [error for error in errors if error not in (WorkerLostError, RetryAfter)]
         reruns = backend.task_store.get(result.id).reruns
+
         if result.id in canceled:
             assert result.status == "FAILED"
             assert own == [TaskCanceledError]
@@ -100,11 +102,12 @@ def checked_outcomes(
         elif action == "fail":
             assert result.status == "FAILED"
             assert own == [ValueError]
-            assert bool(times) is True
+            assert times
         else:
             assert result.return_value == number
             assert own == []
-            assert bool(times) is True
+            assert times
+
         assert len(times) <= result.attempts + reruns, "it ran again without a recorded reason"
         assert all(time >= (result.task.run_after or time) - timedelta(milliseconds=1) for time in times)
         outcomes.update(["canceled" if result.id in canceled else result.status.value])

@@ -105,16 +105,20 @@ def test_postgresql_through_a_server_with_overlapping_runs(open_to_all: Path, se
         closing(psycopg2.connect(url)) as connection,
         kafkalite.serve("shop.klite", port=0) as server,
     ):
-        connection.autocommit, db = True, connection.cursor()
+        connection.autocommit = True
+        db = connection.cursor()
         db.execute("CREATE TABLE orders (id serial PRIMARY KEY, price numeric(9, 2), at timestamptz, tags jsonb)")
+
         load, export = (
             program(name).replace("shop.klite", f"kafka://{server.bootstrap}") for name in ("load.py", "export.py")
         )
         load = load.replace("sqlite:///shop.db", url.replace("postgresql", "postgresql+psycopg2"))
         export = export.replace('duckdb("reports.duckdb")', f"postgres({url.replace('@', ':unused@')!r})")
         export = export.replace('"parquet")  #', '"csv")  #')
+
         db.execute(insert)
         seconds = run(load)
+
         for _ in range(10):
             db.execute(insert)
             children = [subprocess.Popen([sys.executable, "-c", load], stderr=subprocess.DEVNULL) for _ in range(2)]
@@ -123,9 +127,11 @@ def test_postgresql_through_a_server_with_overlapping_runs(open_to_all: Path, se
                     child.wait(timeout * seconds)
                 child.kill()
                 child.wait()
+
         kill(export, DATABASE, "complete_load")
         run(load)
         run(export)
+
         db.execute("SELECT id, price, at, tags FROM orders ORDER BY id")
         expected = db.fetchall()
         db.execute("SELECT id, price::numeric, at, tags FROM shop.orders ORDER BY id")

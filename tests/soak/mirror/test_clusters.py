@@ -84,6 +84,7 @@ def test_round_trip_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
     with kafkalite.connect(source) as store:
         store.topic("orders", partitions=3)
         store.topic("users", partitions=2)
+
     with procs.python(WRITE, source, seed) as writer, procs.python(READ, source) as reader:
         writer.wait_for("ready")
         for _ in range(10):
@@ -95,19 +96,23 @@ def test_round_trip_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
                 and_back.kill()
         writer.kill()
         reader.kill()
+
     with kafkalite.connect(source) as store, kafkalite.connect(cluster) as copy:
         store.admin.groups()  # commits what the dead reader had confirmed
         for _ in range(2):
-            assert Mirror(source, cluster).run(until="end").lag == 0
+            status = Mirror(source, cluster).run(until="end")
+            assert status.lag == 0
             assert digests(rows(copy)) == digests(rows(store))
             assert digests(unread(copy)) == digests(unread(store))
             store.topic("orders").append(b"last", partition=0)
+
         Mirror(cluster, back).run(until="end")
         with kafkalite.connect(back) as again:
             assert digests(rows(again)) == digests(rows(copy))
             assert digests(unread(again)) == digests(unread(copy))
             assert again.check().ok
         assert store.check().ok
+
         for name in copy.topics():
             copy.delete_topic(name)
 

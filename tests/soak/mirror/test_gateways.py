@@ -4,6 +4,7 @@ import os
 import random
 import signal
 import time
+from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -63,10 +64,22 @@ def committed(bootstrap: str) -> dict[tuple[str, int], list[int]]:
     return by_source
 
 
+def wait_for_records(mirrors: Iterable[procs.Child]) -> None:
+    """Wait until each mirror has committed more records. Fail if one has exited."""
+    for child in mirrors:
+        before = max(map(int, child.lines), default=0)
+        deadline = time.monotonic() + 240
+        while max(map(int, child.lines), default=0) == before:
+            assert child.is_running(), child.complaints
+            assert time.monotonic() < deadline
+            time.sleep(0.1)
+
+
 def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
     draw = random.Random(seed)
     port = reserve_port()
-    bootstrap, (command,) = f"127.0.0.1:{port}", formatted(tmp_path, [port])
+    bootstrap = f"127.0.0.1:{port}"
+    (command,) = formatted(tmp_path, [port])
     url = f"kafka://{bootstrap}"
     paths = {site: tmp_path / site / "gateway.klite" for site in PARTITIONS}
     for site, path in paths.items():
@@ -79,16 +92,6 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
         def start_mirror(site: str) -> procs.Child:
             return stack.enter_context(procs.python(MIRROR, paths[site], url, tmp_path / f"{site}.log"))
 
-        def wait_for_records() -> None:
-            """Each mirror is still running, and commits more records."""
-            for child in mirrors.values():
-                before = max(map(int, child.lines), default=0)
-                deadline = time.monotonic() + 240
-                while max(map(int, child.lines), default=0) == before:
-                    assert child.is_running(), child.complaints
-                    assert time.monotonic() < deadline
-                    time.sleep(0.1)
-
         broker = stack.enter_context(running(command, port, tmp_path / "broker.log"))
         admin = AdminClient({"bootstrap.servers": bootstrap})
         admin.create_topics([NewTopic("readings", 2, 1, config={"retention.ms": str(YEAR_MS)})])["readings"].result()
@@ -97,9 +100,10 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
         time.sleep(1)
         before = description(bootstrap)
         mirrors = {site: start_mirror(site) for site in paths}
+
         outages = [75, 130, *(draw.uniform(3, 15) for _ in range(4))]  # Kafka aborts a transaction after 60 s
         for fault in FAULTS:
-            wait_for_records()
+            wait_for_records(mirrors.values())
             time.sleep(draw.random())
             if fault == "kill a mirror":
                 site = draw.choice(list(paths))
@@ -112,18 +116,22 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
                 broker = stack.enter_context(running(command, port, tmp_path / "broker.log"))
             else:
                 os.kill(broker.pid, signal.SIGCONT)
-        wait_for_records()
+
+        wait_for_records(mirrors.values())
         for child in (*writers, *mirrors.values()):
             child.kill()
 
         expected = {}
         for site, path in paths.items():
-            assert Mirror(path, url, rename={"sensors": "readings"}).run(until="end").lag == 0
+            status = Mirror(path, url, rename={"sensors": "readings"}).run(until="end")
+            assert status.lag == 0
             with kafkalite.connect(path) as store:
                 expected |= {(site, number): end for number, end in store.topic("sensors").end_offsets().items()}
+
         delivered = committed(bootstrap)
         assert {key: len(numbers) for key, numbers in delivered.items()} == expected
         assert [key for key, numbers in delivered.items() if numbers != list(range(len(numbers)))] == []
         assert description(bootstrap) == before
+
     lines = sum(len((tmp_path / f"{site}.log").read_text().splitlines()) for site in paths)
     print(f"{sum(expected.values())} records, {len(FAULTS)} faults, {lines} log lines")

@@ -119,21 +119,24 @@ def _own_bytes(pid: int) -> int:
 
 
 def finish(path: Path, notes: Path) -> dict[str, int]:
-    """Consume, share and copy what is left; returns figures."""
+    """Consume, share and copy what is left; returns statistics."""
     with kafkalite.connect(path) as store:
         topic = store.topic(history.TOPIC)
         target = store.topic(abuse.COPY)
         everything = {(partition, offset) for partition, end in topic.end_offsets().items() for offset in range(end)}
+
         with store.consumer_group("consumers", [topic]) as group:
             consumed = [
                 *_places(notes, "consumed"),
                 *((record.partition, record.offset) for record in group.records(until="end")),
             ]
+
         with store.share_group("sharers", [topic], max_delivery_count=100) as sharers:
             shared = [
                 *_places(notes, "shared"),
                 *((record.partition, record.offset) for record in sharers.records(until="end")),
             ]
+
         with store.consumer_group("copiers", [topic], enable_auto_commit=False) as group:
             while True:
                 with store.transaction(group) as transaction:
@@ -146,9 +149,11 @@ def finish(path: Path, notes: Path) -> dict[str, int]:
                         )
                 if not records:
                     break
+
         copied = Counter(tuple(map(int, record.value.split())) for record in target.read())
         assert store.check().ok
         stats = store.admin.stats()
+
     missing = everything - set(consumed)
     assert not missing, f"no consumer saw {len(missing)} records: {sorted(missing)[:20]}"
     missing = everything - set(shared)
@@ -156,6 +161,7 @@ def finish(path: Path, notes: Path) -> dict[str, int]:
     assert copied.keys() == everything, f"not copied: {sorted(everything - copied.keys())[:20]}"
     twice = [place for place, count in copied.items() if count > 1]
     assert not twice, f"copied twice: {sorted(twice)[:20]}"
+
     return {
         "consumed again": len(consumed) - len(everything),
         "shared again": len(shared) - len(everything),
@@ -175,6 +181,7 @@ def test_random_abuse_loses_nothing_repeats_nothing_and_hangs_nowhere(scratch: P
     began = time.monotonic()
     proofs: list[Forked] = []
     memory: list[list[int]] = []
+
     while (now := time.monotonic() - began) < LONG_SECONDS:
         time.sleep(chance.random() / 5)
         for arena in arenas:
@@ -186,11 +193,13 @@ def test_random_abuse_loses_nothing_repeats_nothing_and_hangs_nowhere(scratch: P
             proofs = [arena.prove(is_quiet=False) for arena in arenas]
             memory.append([size for arena in arenas for size in arena.memory()])
             print(f"after {now:.0f} s the veterans have {[size >> 20 for size in memory[-1]]} MiB", flush=True)
+
     for proof in proofs:
         proof.result(PROOF_PATIENCE_S)
     for arena in arenas:
         arena.tell_to_end()
     for arena in arenas:
         arena.end()
+
     for before, after in zip(memory[len(memory) // 2], memory[-1], strict=True) if memory else ():
         assert after < before + MAX_GROWTH_BYTES, f"a worker's memory grew from {before} to {after} bytes"

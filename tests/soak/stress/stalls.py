@@ -121,6 +121,7 @@ class Stalls:
             stack.callback(network.listening.shutdown, socket.SHUT_RDWR)
             stack.enter_context(patch.object(connection, "MIN_TIMEOUT", TIMEOUT_S))
             stack.enter_context(patch.object(mirror, "RETRY_SECONDS", 0.0))
+
             local = stack.enter_context(kafkalite.connect(self._path))
             self._create(local)
             server = stack.enter_context(procs.function(f"{__name__}:serve", str(self._path), network.bootstrap))
@@ -129,6 +130,7 @@ class Stalls:
             stores = {"local": local, "remote": stack.enter_context(kafkalite.connect(f"kafka://{network.bootstrap}"))}
             pool = stack.enter_context(ThreadPoolExecutor(8))
             stack.callback(self._stop)
+
             impatient = partialmethod(kafkalite.Store.producer, max_block_ms=int(TIMEOUT_S * 1000))
             stack.enter_context(patch.object(kafkalite.Store, "producer", impatient))
             writers = [pool.submit(self._produce, network.bootstrap), pool.submit(self._write, stores["remote"])]
@@ -136,10 +138,12 @@ class Stalls:
             readers = [pool.submit(self._look_up, stores["remote"])]
             for name, store in stores.items():
                 readers += [pool.submit(self._copy, store, name), pool.submit(self._query, store, name)]
+
             choices = random.Random(self._seed)
             while not is_enough() and not any(future.done() for future in writers + readers):
                 time.sleep(choices.uniform(0, 2 * TIMEOUT_S))
                 self._stall(choices.choice(KINDS), choices.uniform(1.2, 3) * TIMEOUT_S, server.pid, network)
+
             self._is_stalling = False
             for future in writers:
                 future.result()
@@ -147,6 +151,7 @@ class Stalls:
             self._stop()
             for future in readers:
                 future.result()
+
             self._compare(local)
 
     def _stop(self) -> None:

@@ -71,7 +71,7 @@ async def test_break_confirms_nothing_and_commit_includes_the_in_flight_record(p
                 if record.value == 3:
                     break
         async with store.consumer_group("g", [topic]) as group:
-            assert (await anext(aiter(group))).value == 3  # it was in hand
+            assert (await anext(aiter(group))).value == 3  # it was in flight
             await group.commit()
         async with store.consumer_group("g", [topic]) as group:
             assert [record.value async for record in group.records(until="end", max_records=2)] == [4, 5]
@@ -199,7 +199,7 @@ async def test_records_fetched_for_a_canceled_task_are_redelivered(path: Path) -
 
 @contextmanager
 def _slow(group: aio.ConsumerGroup[bytes, int], name: str) -> Iterator[tuple[threading.Event, threading.Event]]:
-    """A member whose thread takes something in hand, and then takes its time."""
+    """A member whose thread fetches something, and then takes its time."""
     has_taken = threading.Event()
     go_on = threading.Event()
     take = getattr(group._sync, name)

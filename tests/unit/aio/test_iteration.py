@@ -39,17 +39,21 @@ async def test_start_and_until_match_the_blocking_api(path: Path) -> None:
                 [b"%d" % number] * (number % 4), partition=number % 3, timestamps_ms=[number] * (number % 4)
             )
         same = topic._sync
+
         at = datetime.fromtimestamp(0.015, UTC)
         for start, until in itertools.product(
             ("earliest", "latest", {0: 3, 2: 1}, at, timedelta(days=1)), ("end", at, {0: 5})
         ):
             records = [record async for record in topic.read(start=start, until=until)]  # type: ignore[arg-type]
             assert records == list(same.read(start=start, until=until))  # type: ignore[arg-type]
+
         assert [record async for record in topic.read(1, start=2, until=4)] == list(same.read(1, start=2, until=4))
         assert [record async for record in topic.tail(2)] == list(same.tail(2))
+
         batches = [batch async for batch in topic.batches()]
         assert all(isinstance(batch, RecordBatch) for batch in batches)
         assert [list(batch) for batch in batches] == [list(batch) for batch in same.batches()]
+
         assert await topic.end_offsets() == same.end_offsets()
         assert await topic.beginning_offsets() == {0: 0, 1: 0, 2: 0}
         assert [record async for record in topic.tail(0)] == []
@@ -87,12 +91,16 @@ async def test_positions_are_those_of_the_call_although_the_index_is_busy(path: 
                 following = [topic.read(key=key, start="latest", until=None) for key in (..., b"k")]
                 following.append(store.read(["t"], start="latest", until=None))
                 batches = topic.batches(start="latest", until=None)
+
             await topic.append(b"after", key=b"k")
+
             for records in bounded:
                 assert [record.value async for record in records] == [b"before"]
             for records in following:
-                assert (await anext(records)).value == b"after"
-            assert list((await anext(batches)).values) == [b"after"]
+                record = await anext(records)
+                assert record.value == b"after"
+            batch = await anext(batches)
+            assert list(batch.values) == [b"after"]
 
 
 @in_loop
@@ -249,6 +257,7 @@ async def test_a_cancelled_wait_has_taken_nothing_and_leaves_no_socket(path: Pat
         topic = await store.topic("t")
         following = topic.read(until=None)
         seen: list[bytes | None] = []
+
         for count in range(60):
             kept = set(sockets(store))  # A task that is canceled before it waits leaves that of an earlier wait.
             task = asyncio.create_task(anext(following))  # type: ignore[arg-type]
@@ -261,9 +270,11 @@ async def test_a_cancelled_wait_has_taken_nothing_and_leaves_no_socket(path: Pat
                 seen.append((await task).value)  # type: ignore[attr-defined]
             except asyncio.CancelledError:
                 assert set(sockets(store)) <= kept
+
         while len(seen) < 20:
             seen.append((await anext(following)).value)
         assert seen == [b"%d" % count for count in range(60) if count % 3 == 2]
+
         del following, task
         gc.collect()
         assert sockets(store) == []

@@ -98,6 +98,7 @@ async def test_appends_of_many_tasks_share_a_commit_and_each_has_its_own_outcome
         gone = await store.topic("gone")
         await store.delete_topic("gone")
         commits = Commits(store, monkeypatch)
+
         outcomes = await asyncio.gather(
             *(topic.append(b"%d" % number) for number in range(20)),
             topic.append(b"expected", expected_end_offset=20),
@@ -106,15 +107,16 @@ async def test_appends_of_many_tasks_share_a_commit_and_each_has_its_own_outcome
             topic.append_many([b"a", b"b"], expected_end_offset=21),
             return_exceptions=True,
         )
-        assert [
-            metadata.offset for metadata in outcomes[:21] if not isinstance(metadata, BaseException | dict)
-        ] == list(range(21))
+
+        offsets = [metadata.offset for metadata in outcomes[:21] if not isinstance(metadata, BaseException | dict)]
+        assert offsets == list(range(21))
         conflict, unknown, many = outcomes[21:]
         assert isinstance(conflict, OffsetConflictError)
         assert conflict.expected == 20
         assert conflict.actual == 21
         assert isinstance(unknown, UnknownTopicError)
         assert many == {0: range(21, 23)}
+
         assert sum(commits.sizes) == 23
         assert len(commits.sizes) < 12
         assert (await values(topic))[-3:] == [b"expected", b"a", b"b"]
@@ -161,7 +163,7 @@ async def test_waiting_tasks_use_no_threads(path: Path) -> None:
         assert len(ours()) <= 4
 
 
-# The loop goes on
+# The event loop keeps running
 
 
 @pytest.mark.parametrize("fault_point", ["write", "index commit", "flush"])
@@ -390,14 +392,17 @@ async def test_cancellation_at_any_iteration_loses_and_duplicates_nothing(path: 
             if number % 10:
                 await turns(choose.choice([0, 1, 2, 3, 5, 10, 30, 100, 300, 1000]))
                 task.cancel()
+
             try:
                 await task
                 told.append(value)
             except asyncio.CancelledError:
                 began.append(value)
+
         await producer.flush()
         await topic.append(b"last")
         there = await values(topic)
+
         assert len(there) == len(set(there))
         assert set(told) <= set(there) <= {*told, *began, b"last"}
         assert told

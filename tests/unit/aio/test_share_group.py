@@ -284,21 +284,29 @@ async def test_closing_the_store_releases_records_and_stops_waiting_tasks(path: 
     other = store.share_group("other", [jobs])
     await group.__aenter__()
     await other.__aenter__()
-    assert (await anext(aiter(group))).value == 1
-    assert [record.value for record in await other.poll(timeout=60)] == [1]
+
+    in_flight = await anext(aiter(group))
+    assert in_flight.value == 1
+    polled = await other.poll(timeout=60)
+    assert [record.value for record in polled] == [1]
     waiting = asyncio.create_task(other.poll(timeout=None))
     await soon(lambda: sockets(store) != [])
+
     await store.close()
+
     with pytest.raises(ClosedError):
         await waiting
     await group.close()
     with pytest.raises(ClosedError):
         await group.poll()
+
     with kafkalite.connect(path) as again:
         with again.share_group("g", ["jobs"]) as member:
-            assert [record.delivery_count for record in member.records(until="end")] == [2]
+            redelivered = list(member.records(until="end"))
+            assert [record.delivery_count for record in redelivered] == [2]
         with again.share_group("other", ["jobs"]) as member:
-            assert list(member.records(until="end")) == []
+            remaining = list(member.records(until="end"))
+            assert remaining == []
 
 
 @in_loop
@@ -311,16 +319,19 @@ async def test_invalid_arguments_raise_at_the_call_or_on_entry(path: Path) -> No
             store.share_group("g", [jobs], max_delivery_count=0)
         with pytest.raises(ConfigError):
             store.share_group("g", [b"jobs"])  # type: ignore[list-item]
+
         with pytest.raises(UnknownTopicError):
             await store.share_group("g", ["nowhere"]).__aenter__()
         with pytest.raises(UnknownTopicError):
             await store.share_group("g", [jobs], dead_letter="nowhere").__aenter__()
+
         group = store.share_group("g", jobs)
         assert "not entered" in repr(group)
         with pytest.raises(ClosedError):
             await group.poll()
         group.stop()
         assert group.archived_count == 0
+
         async with group:
             assert "closed" not in repr(group)
         assert "closed" in repr(group)

@@ -41,6 +41,7 @@ async def test_a_store_is_opened_with_a_block_or_awaited(path: Path) -> None:
 async def test_connect_passes_its_arguments_to_the_store(path: Path) -> None:
     with pytest.raises(StoreNotFoundError):
         await aio.connect(path, create=False)
+
     async with aio.connect(
         path, durability="interval", flush_interval_ms=50, config={"segment.bytes": 1 << 20}
     ) as configured:
@@ -49,10 +50,12 @@ async def test_connect_passes_its_arguments_to_the_store(path: Path) -> None:
         assert configured.settings["segment_bytes"] == 1 << 20
         with pytest.raises(StoreSettingsError):
             await aio.connect(path, durability="none")
+
         await configured.alter(durability="commit", flush_interval_ms=60)
         assert configured.settings["durability"] == "commit"
         assert configured.settings["flush_interval_ms"] == 60
         await configured.topic("t")
+
     async with aio.connect(path, read_only=True) as reader:
         topic = await reader.topic("t")
         with pytest.raises(StorePermissionError):
@@ -184,6 +187,7 @@ async def test_lookup_waits_for_the_index_without_blocking_the_loop(path: Path) 
         await topic.append(b"1")
         bounded = topic.batches()
         following = topic.read(until=None)
+
         with held_by_thread(engine_of(store._sync).index.reading):
             waiting = [
                 asyncio.create_task(anext(bounded)),  # type: ignore[arg-type]
@@ -194,6 +198,7 @@ async def test_lookup_waits_for_the_index_without_blocking_the_loop(path: Path) 
             ]
             await turns(100)
             assert [task.done() for task in waiting] == [False] * 5
+
         read, followed, ends, beginnings, sent = await asyncio.gather(*waiting)
         assert list(read.values) == [b"1"]  # type: ignore[attr-defined]
         assert followed.value == b"1"  # type: ignore[attr-defined]
@@ -214,11 +219,14 @@ async def test_close_flushes_producers_and_stops_waiting_tasks(path: Path) -> No
     append = asyncio.create_task(topic.append(b"2"))
     follow = asyncio.create_task(_drained(topic.read(until=None)))
     await turns(1)
+
     await asyncio.gather(store.close(), store.close())
     await store.close()
+
     assert {(await send).offset, (await append).offset} == {0, 1}
     with pytest.raises(ClosedError):
         await follow
+
     for use in (topic.append(b"3"), producer.send(topic, b"3"), store.topic("t"), store.topics(), store.check()):
         with pytest.raises(ClosedError):
             await use
@@ -306,12 +314,15 @@ async def test_a_cancelled_connect_leaves_nothing_open(path: Path) -> None:
         except asyncio.CancelledError:
             continue
         await store.close()
+
+    # Cancel a connect that is held in the middle of a write.
     with held("write") as gate:
         task = asyncio.ensure_future(aio.connect(path.with_name("other.klite")))
         await soon(gate.reached.is_set)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
+
     del task
     await soon(lambda: all(engine in before for engine in kafkalite.storage.engine._open_engines()))
     gc.collect()  # a store that was dropped instead of closed would warn

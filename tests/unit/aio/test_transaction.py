@@ -290,18 +290,22 @@ async def test_latest_claim_of_a_transactional_id_fences_the_others(path: Path) 
                 await zombie.send(topic, 0)
             async with zombie.transaction() as tx:
                 await tx.send(topic, 1)
+
             async with new.producer(transactional_id="name") as heir:
                 with pytest.raises(ProducerFencedError):
                     async with zombie.transaction() as tx:
                         await tx.send(topic, 2)
                 async with heir.transaction() as tx:
                     await tx.send(topic, 3)
+
         not_entered = old.producer(transactional_id="other")
         async with not_entered.transaction() as tx:
             await tx.send(topic, 4)
         await not_entered.close()
+
         with pytest.raises(ConfigError):
             old.producer(transactional_id="")
+
         assert await values(topic) == [1, 3, 4]
 
 
@@ -310,20 +314,24 @@ async def test_unsuitable_groups_are_refused(path: Path) -> None:
     async with aio.connect(path) as store, aio.connect(path.with_name("other.klite")) as other:
         topic = await store.topic("t", value=int)
         await other.topic("t")
+
         async with store.consumer_group("g", [topic]) as commits_itself:
             with pytest.raises(ConfigError):
                 await store.transaction(commits_itself).__aenter__()
             with pytest.raises(ConfigError):
                 store.transaction(commits_itself._sync)  # type: ignore[arg-type]
+
         async with other.consumer_group("g", ["t"], enable_auto_commit=False) as elsewhere:
             with pytest.raises(ConfigError):
                 await store.transaction(elsewhere).__aenter__()
+
         member = store.consumer_group("h", [topic], enable_auto_commit=False)
         async with member as group, store.transaction(group):
             with pytest.raises(TransactionStateError):
                 await group.commit()
             with pytest.raises(TransactionStateError):
                 await store.transaction(group).__aenter__()
+
         with pytest.raises(ConfigError):
             async with store.transaction() as tx:
                 await tx.send(b"t", 1)  # type: ignore[call-overload]

@@ -27,10 +27,13 @@ def test_the_letters_of_both_kinds_of_groups_are_described(store: kafkalite.Stor
         assert [record.value for record in group.records(until="end")] == [1]
     with store.share_group("s", "orders", dead_letter="failed") as shared:
         shared.reject(shared.poll()[0])
+
     first, second = kafkalite.dead_letters(store, "failed")
     assert first[1:6] == ("orders", 1, 1, "g", 0)
     assert (first.error or "").startswith("cannot be decoded")
-    assert (second.record.topic, second.record.offset, *second[1:6]) == ("failed", 1, "orders", 1, 0, "s", 1)
+    assert second.record.topic == "failed"
+    assert second.record.offset == 1
+    assert second[1:6] == ("orders", 1, 0, "s", 1)
 
 
 @pytest.mark.parametrize("value", [None, b"", b"\xff", b"-1 ", "²".encode(), b"9" * 5000])
@@ -144,7 +147,8 @@ def test_a_filter_is_asked_once_for_each_letter(store: kafkalite.Store) -> None:
         seen.append(letter)
         return len(seen) == 1
 
-    assert kafkalite.resend(store, "failed", where=is_first) == ({"orders": 1}, 2, 0)
+    outcome = kafkalite.resend(store, "failed", where=is_first)
+    assert outcome == ({"orders": 1}, 2, 0)
     assert len(seen) == 3
     store.topic("failed").delete_records({0: 2})
     assert values(store) == [b"c"]

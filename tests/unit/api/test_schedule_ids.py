@@ -28,6 +28,5 @@ def test_ids_are_far_apart_and_records_keep_their_order(
     scheduled = list(topic.scheduled())
     assert {record.schedule_id: record.value for record in scheduled} == dict(zip(ids, values, strict=True))
     for partition in range(partitions):
-        assert (in_partition := [record.value for record in scheduled if record.partition == partition]) == sorted(
-            in_partition
-        )
+        in_partition = [record.value for record in scheduled if record.partition == partition]
+        assert in_partition == sorted(in_partition)

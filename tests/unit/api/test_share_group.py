@@ -85,7 +85,7 @@ def test_record_is_a_record_that_carries_its_delivery_count(store: Store, jobs: 
     again = pickle.loads(pickle.dumps(record))
     assert again == record
     assert again.delivery_count == 1
-    assert type(again) == ShareRecord
+    assert type(again) is ShareRecord
 
 
 def test_end_is_fixed_at_the_call(store: Store, jobs: Topic[bytes, int]) -> None:
@@ -196,7 +196,9 @@ def test_acquisition_size_targets_a_tenth_of_a_second_of_work(manual_clock: Manu
         fetch_sizes.append(pace.next())
         pace.begin(fetch_sizes[-1])
         manual_clock.jump(seconds)
-    assert [*fetch_sizes, pace.next()] == [1, 2, 4, 8, 8, 1, 1, 2]
+    fetch_sizes.append(pace.next())
+    assert fetch_sizes == [1, 2, 4, 8, 8, 1, 1, 2]
+
     pace.begin(1)  # not all that was wanted: there was no more
     assert pace.next() == 2
 
@@ -211,7 +213,7 @@ def test_large_records_are_acquired_few_at_a_time(store: Store) -> None:
             assert sum(span["last"] - span["first"] + 1 for span in held) <= 9
 
 
-# In hand
+# In-flight records
 
 
 def test_break_confirms_nothing_and_the_next_loop_gets_it_again(store: Store, jobs: Topic[bytes, int]) -> None:

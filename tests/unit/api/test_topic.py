@@ -181,12 +181,14 @@ def test_order_holds_per_partition_and_per_key_however_records_come(store: Store
     choose = random.Random(seed)
     topic = store.topic("t", partitions=5, key=str, value=int)
     sent: dict[str, list[int]] = defaultdict(list)
+
     with store.producer(linger_ms=0.1, batch_size=64) as producer:
         number = 0
         for _ in range(120):
             keys = [f"key {choose.randrange(9)}" for _ in range(choose.choice([1, 1, 1, 7]))]
             values = list(range(number, number + len(keys)))
             number += len(keys)
+
             how = choose.randrange(3)
             if how == 2:
                 producer.send_many(topic, values, keys=keys)
@@ -196,8 +198,10 @@ def test_order_holds_per_partition_and_per_key_however_records_come(store: Store
             else:
                 producer.flush()  # an append does not wait for earlier sends
                 topic.append_many(values, keys=keys)
+
             for key, value in zip(keys, values, strict=True):
                 sent[key].append(value)
+
     by_key: dict[str | None, list[int]] = defaultdict(list)
     places: dict[str | None, set[int]] = defaultdict(set)
     offsets: dict[int, list[int]] = defaultdict(list)
@@ -205,6 +209,7 @@ def test_order_holds_per_partition_and_per_key_however_records_come(store: Store
         by_key[record.key].append(record.value)
         places[record.key].add(record.partition)
         offsets[record.partition].append(record.offset)
+
     assert by_key == sent
     assert {key: len(partitions) for key, partitions in places.items()} == dict.fromkeys(sent, 1)
     assert all(in_partition == list(range(len(in_partition))) for in_partition in offsets.values())

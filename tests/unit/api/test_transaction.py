@@ -315,21 +315,25 @@ def test_at_every_step_of_its_commit_an_interrupt_leaves_all_or_nothing(open_sto
         b = store.topic("b")
         fault = Fault(step, KeyboardInterrupt)
         deliveries = []
+
         try:
             with store.transaction() as tx:
                 deliveries = [tx.send(a, b"x"), tx.send(b, b"y")]
+                # The fault applies only to the commit, which runs when the block ends.
                 fault.__enter__()
         except KeyboardInterrupt:
             pass
         finally:
             fault.__exit__(None, None, None)
         store.flush()
+
         stored = values(store, "a"), values(store, "b")
         assert stored in (([], []), ([b"x"], [b"y"]))
         assert [delivery.exception() is None for delivery in deliveries] == [bool(stored[0])] * 2
         outcomes[bool(stored[0])] += 1
         if len(fault.fault_points) < step:
             break
+
     assert outcomes[True] >= 2
     assert outcomes[False] >= 1
 
@@ -526,7 +530,7 @@ def test_no_partition_is_revoked_during_a_transaction(store: Store) -> None:
 
 @pytest.mark.parametrize("until", ["end", None])
 def test_member_without_partitions_accepts_an_assignment_during_a_transaction(store: Store, until: Any) -> None:
-    """It has nothing to give up: taking no notice of the group it would wait for its partitions for ever."""
+    """It has nothing to give up: taking no notice of the group it would wait for its partitions forever."""
     source = store.topic("in2", partitions=2)
     for number in range(2):
         source.append_many([b"%d" % number] * 3, partition=number)

@@ -309,12 +309,14 @@ def test_a_malformed_object_is_reported_and_the_backup_continues(site: Site, mon
     name = name_of("log", 2)
     good = archive.decode(Bucket(site.url), name, (site.bucket / name).read_bytes(), with_pieces=True)
     at, data = good.pieces[0]
+
     changes: list[dict[str, Any]] = [
         {"time_ms": 2**62}, {"era": 2**40}, {"era": "1"}, {"end": (1,)}, {"end": (-1, 0)}, {"name": [[None] * 9] * 9},
         {"pieces": [(at, "text")]}, {"pieces": [(at + 2**32, data)]}, {"pieces": [(at + 2**31, data)]},
         {"pieces": [(2**32, b"no header")]}, {"pieces": [(at, bytes(32 << 20))]},
         {"pieces": [(at, bytes(1 << 18))] * 128},
     ]  # fmt: skip
+
     for body in [
         b"",
         b"\xc1",
@@ -329,6 +331,8 @@ def test_a_malformed_object_is_reported_and_the_backup_continues(site: Site, mon
             assert tracemalloc.get_traced_memory()[1] < 16 << 20
         finally:
             tracemalloc.stop()
+
+    # The next upload makes the backup restorable again.
     forge(site, name, b"")
     upload(site)
     site.assert_restores()

@@ -65,12 +65,15 @@ def test_flags_override_the_environment_which_overrides_the_file(file: Path, mon
         [work]
         workers = 3
     """)
+
     variables = {"PORT": "2", "HTTP_PORT": "2", "INSECURE": "false", "HOST": ""}
     variables |= {"CONFIG_NUM_PARTITIONS": "2", "CONFIG_MAX_CONNECTIONS": "2"}
     variables |= {"SERVICE_HOST": "10.0.0.1", "PORT_9092_TCP_ADDR": "10.0.0.1"}  # as Kubernetes sets them
     for name, value in variables.items():
         monkeypatch.setenv(f"KAFKALITE_SERVE_{name}", value)
+
     parameters = parsed("serve", "--port", "3", "-c", "num.partitions=3")
+
     names = "store_named", "log_level", "host", "http_port", "port", "runs_sql", "insecure"
     assert [parameters[name] for name in names] == ["shop.klite", "debug", "file", 2, 3, True, False]
     assert parameters["settings"] == {
@@ -87,21 +90,25 @@ def test_arguments_and_required_and_repeated_options(file: Path, monkeypatch: py
         cluster.run = {name = "a", peers = "a=x,b=y,c=z", etcd = "http://e:2379"}
         mirror = {source = "from.klite", target = "to.klite"}
     """)
+
     parameters = parsed("work")
     assert parameters["handler"] == "shop:bill"
     assert parameters["topics"] == ("a", "b")
     assert parameters["job_timeout"] == 2.0
     assert parameters["backoff"].initial == 5
+
     monkeypatch.setenv("KAFKALITE_WORK_TOPIC", "c, d")
     parameters = parsed("work", "shop:ship")
     assert parameters["store_named"] == "data/"
     assert parameters["handler"] == "shop:ship"
     assert parameters["topics"] == ("c", "d")
+
     monkeypatch.setenv("KAFKALITE_CLUSTER_RUN_NAME", "b")
     parameters = parsed("cluster.run")
     assert parameters["name"] == "b"
     assert parameters["peers"] == "a=x,b=y,c=z"
     assert parameters["etcd"] == ("http://e:2379",)
+
     assert parsed("mirror")["target"] == "to.klite"
 
 
@@ -138,6 +145,7 @@ def test_errors_say_what_to_do_and_never_show_a_value(run: Run, file: Path, log_
         ("", {"KAFKALITE_SERVE_TLS_KEY": pem}, "it must be a path"),
         ("", {"KAFKALITE_CONFIG_FILE": f"{file}.missing"}, "cannot read the configuration file"),
     ]
+
     for text, variables, message in cases:
         file.write_text(text)
         with pytest.MonkeyPatch.context() as patch:
@@ -145,10 +153,11 @@ def test_errors_say_what_to_do_and_never_show_a_value(run: Run, file: Path, log_
             patch.setattr("kafkalite.system.disk.raise_open_file_limit", lambda: None)
             patch.setattr("kafkalite.cli.commands.serve._watch", lambda *_: None)  # if it starts, it exits with 0
             done = run("serve", file.with_name("shop.klite"), "--log-format", log_format, env=variables)
+
         shown = json.loads(done.stderr)["message"] if log_format == "json" else done.stderr.replace("│", "")
         assert done.exit_code != 0, shown
         assert message in " ".join(shown.split()), shown
-        assert (SECRET in shown) is False, shown
+        assert SECRET not in shown, shown
 
 
 def test_with_json_everything_on_standard_error_is_json(run: Run, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -168,7 +168,7 @@ def test_a_wrong_line_of_a_login_is_not_printed(run: Run, tmp_path: Path) -> Non
     result = run("topic", "list", "kafka://host", "--command-config", login)
     assert result.exit_code == 2
     assert "line 2" in result.stderr
-    assert ("sesame" in result.stderr) is False
+    assert "sesame" not in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -218,8 +218,8 @@ def test_buffers_are_converted_to_bytes(store: Store, put: Way) -> None:
     record = only(topic.read())
     assert record.key == b"ey"
     assert record.value == b"v"
-    assert type(record.key) == bytes
-    assert type(record.value) == bytes
+    assert type(record.key) is bytes
+    assert type(record.value) is bytes
 
 
 # Timestamps

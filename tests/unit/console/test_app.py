@@ -152,7 +152,8 @@ def test_a_server_reports_the_same_as_its_store(shop: kafkalite.Store) -> None:
         kafkalite.connect(f"kafka://{server.bootstrap}") as remote,
         api_of(remote) as api,
     ):
-        (orders,), stats = api("topics")["rows"], api("overview")["stats"]
+        (orders,) = api("topics")["rows"]
+        stats = api("overview")["stats"]
         assert [broker["address"] for broker in api("brokers")] == [server.bootstrap]
     assert orders["records"] == 2
     assert orders["bytes"] == sum(partition.size_bytes or 0 for partition in shop.admin.partition_stats())

@@ -68,7 +68,7 @@ def test_json_is_laid_out_without_changing_large_numbers() -> None:
 def test_escapes_are_replaced_only_by_equal_printable_text(text: str) -> None:
     shown = render(json.dumps([text]).encode(), "auto", 100)["text"]
     assert json.loads(shown) == [text]
-    assert shown.isprintable() is True
+    assert shown.isprintable()
     assert ("😀" in shown) == ("😀" in text)
 
 

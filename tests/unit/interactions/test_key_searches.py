@@ -118,7 +118,8 @@ def test_sql_costs_what_the_key_has(local: Store, policy: str, count: int, monke
     for condition, types in (("_key = '7'", {}), ("n = 1 AND _key = $1", {"key": str}), ("_key = 7", {"key": int})):
 
         def query(name: str) -> None:
-            text, parameters = f"SELECT sum(n) FROM {name} WHERE {condition}", ["7"] * ("$" in condition)  # noqa: B023
+            text = f"SELECT sum(n) FROM {name} WHERE {condition}"  # noqa: B023
+            parameters = ["7"] * ("$" in condition)  # noqa: B023
             assert list(local.sql(text, parameters, topics=[local.topic(name, **types)])) == [(count,)]  # noqa: B023
 
         query(names[0])

@@ -191,7 +191,7 @@ def test_losing_an_end_and_the_next_beginning_does_not_commit(path: Path, versio
 def test_damage_to_other_batches_aborts_nothing(path: Path, version: int, offset: int, is_cleaned: bool) -> None:
     with kafkalite.connect(path) as store:
         topic = store.topic(FIRST)
-        _ = store.topic(SECOND)
+        store.topic(SECOND)
         with serve(store, port=0) as server, WireClient(server.host, server.port) as client:
             producer = Producer(client, version)
             other = Producer(client, version, "other")

@@ -162,19 +162,23 @@ def test_a_streaming_query_passes_gaps(store: Store) -> None:
 def test_a_kafka_share_consumer_gets_no_more_jobs_after_a_merge(store: Store, server: kafkalite.Server) -> None:
     topic = store.topic("t", max_message_bytes=4000)
     fill(topic, 150)
+    # The same records in batches that are not merged, for comparison.
     store.topic("small", merge_batches=False, max_message_bytes=4000)
     fill(store.topic("small"), 150)
     store.compact()
     assert 3 < len(stored(store)) < 10
+
     limits: list[dict[str, Any]] = [{"max_records": 7}, {"max_records": 7, **RECORD_LIMIT}]
     for number, limit in enumerate([*limits, *({"max_bytes": size} for size in (1, 1000, 5000, 12_000))]):
         polls = {}
         for name in ("t", "small"):
-            store.admin.alter_group(group := f"{name}{number}", share_auto_offset_reset="earliest")
+            group = f"{name}{number}"
+            store.admin.alter_group(group, share_auto_offset_reset="earliest")
             with closing(Worker(server, store.topic(name))) as worker:
                 worker.names["group_id"] = group
                 worker.beat(0, name)
                 polls[name] = [worker.take(**limit) for _ in range(2)]
+
         merged, small = ([len(poll) for poll in polls[name]] for name in ("t", "small"))
         assert small[0] // 2 <= merged[0] <= small[0], limit
         assert 0 < merged[1] <= max(small) + 1, limit  # it may start at another record
@@ -342,12 +346,15 @@ def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
     left = list(store.topic("t").read())
     store.close()
     frames = [batch_frame for batch_frame in frames_of(store.path, log_id) if batch_frame.kind == frame.BATCH]
+
     warned = 0
     for number, lost_frame in enumerate(frames):
         damaged = copied(store.path, tmp_path, str(number))
         flip(damaged, lost_frame.position + frame.HEADER_SIZE + lost_frame.length - 1)
+
         report = kafkalite.repair(damaged)
         lost = {offset for loss in report.lost for offset in range(loss.first, loss.last + 1)}
+
         with kafkalite.connect(damaged) as repaired:
             histories(repaired)
             remaining = list(repaired.topic("t").read())
@@ -357,6 +364,7 @@ def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
             assert [r for r in remaining if r.key != b"gone"] == [
                 record for record in left if record.offset not in lost
             ]
+
     assert 0 < warned <= 4 < len(frames), "only the copies that lack records cause a warning"
 
 

@@ -139,9 +139,8 @@ def test_the_cleaner_runs_before_each_read_in_turn(
     store: Store, monkeypatch: pytest.MonkeyPatch, name: str, moves: int
 ) -> None:
     engine = engine_of(store)
-    (call, expected) = READS[name]
-    # Every read begins with it, in C too.
-    original = engine.journal._checked
+    call, expected = READS[name]
+    original = engine.journal._checked  # every read begins with it, in C too
     plan = list[bool]()
     if name == "get":  # in C it reads during its snapshot, where only the test above can move batches
         monkeypatch.setattr(store._backend, "try_lookup", None)

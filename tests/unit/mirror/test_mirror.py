@@ -92,7 +92,7 @@ def test_groups_go_forwards_only_once_they_were_used_in_the_copy(shop: kafkalite
 
 
 def test_offsets_of_groups_are_translated(open_store: OpenStore, tmp_path: Path) -> None:
-    """The source begins behind 0, and the copy has records of another program in between."""
+    """The source starts after offset 0, and the copy has records of another program in between."""
     shop = open_store(tmp_path / "shop.klite")
     copy = open_store(tmp_path / "copy.klite")
     orders = shop.topic("orders")
@@ -234,8 +234,8 @@ def test_a_full_target_is_waited_for(
     with caplog.at_level(logging.WARNING):
         assert mirroring.run().records == 101
     begin, end_ = (message for message in caplog.messages if message.startswith("mirroring"))
-    assert begin.endswith("the disk is full") is True
-    assert end_.startswith("mirroring works again") is True
+    assert begin.endswith("the disk is full")
+    assert end_.startswith("mirroring works again")
     assert rows(copy) == rows(shop)
 
 

@@ -59,11 +59,14 @@ def assert_has_all(center: Store, *gateways: Store, copy: str = "t") -> None:
     for record in center.topic(copy, value=str).read():
         site, number, offset = record.value.split()
         by_source.setdefault((site, int(number)), []).append((record.partition, int(offset)))
-    assert by_source == {
-        (key := (store.path.parent.name, number)): [(by_source[key][0][0], offset) for offset in range(end)]
-        for store in gateways
-        for number, end in store.topic("t").end_offsets().items()
-    }
+
+    expected = {}
+    for store in gateways:
+        for source_partition, end in store.topic("t").end_offsets().items():
+            source = (store.path.parent.name, source_partition)
+            target_partition = by_source[source][0][0]
+            expected[source] = [(target_partition, source_offset) for source_offset in range(end)]
+    assert by_source == expected
 
 
 def run(source: Store, target: Store, **options: Any) -> int:

@@ -147,23 +147,29 @@ def test_a_worker_pool_handles_each_record_and_keeps_dead_letters(store: kafkali
 def test_a_kafka_client_loses_nothing_when_the_server_is_killed(store: kafkalite.Store) -> None:
     topic = store.topic("orders")
     sent = [b"%d" % number for number in range(100)]
+
     with command("serve", store.path, "--port", 0) as server:
         until(lambda: any("is served at" in line for line in server.complaints), "the server listens")
         (address,) = re.findall(r"127\.0\.0\.1:\d+", " ".join(server.complaints))
+
         outcomes: list[object] = []
         producer = confluent_kafka.Producer({"bootstrap.servers": address, "enable.idempotence": True})
         for value in sent:
             producer.produce("orders", value, on_delivery=lambda error, _: outcomes.append(error))
         producer.flush(PATIENCE_S)
         assert outcomes == [None] * len(sent)
+
         consumer = confluent_kafka.Consumer(
             {"bootstrap.servers": address, "group.id": "g", "auto.offset.reset": "earliest"}
         )
         consumer.subscribe(["orders"])
-        assert [message.value() for message in consumer.consume(len(sent), PATIENCE_S)] == sent
+        messages = consumer.consume(len(sent), PATIENCE_S)
+        assert [message.value() for message in messages] == sent
+
         consumer.close()
         producer.close()
         server.kill()
+
     assert [record.value for record in topic.read()] == sent
 
 

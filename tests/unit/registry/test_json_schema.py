@@ -106,7 +106,7 @@ def node(leaf: Any, **more: Any) -> dict[str, Any]:
         ({"type": "object", "unevaluatedProperties": False}, {**OPEN, "allOf": [OPEN]}, False),
         (node(NUMBER), node(INTEGER), True),
         (node(INTEGER), node(NUMBER), False),
-        # what is behind an unchanged reference has changed
+        # the target of an unchanged reference has changed
         (*({"$defs": node(leaf)["$defs"], "not": {"$ref": "#/$defs/Node"}} for leaf in (NUMBER, INTEGER)), False),
     ],
 )

@@ -118,6 +118,7 @@ def test_protobuf_types_become_sql_types(shop: Any, store: kafkalite.Store, clie
         "rating": ("BIGINT", {"value": 0}, 0, None),
         "price": ("DECIMAL(38,2)", {"value": b"\xfb\xe6", "scale": 2}, Decimal("-10.50"), None),
     }
+
     values = [
         serialized(client, shop, "shop.Order", **{name: column[1] for name, column in columns.items()}),
         serialized(client, shop, "shop.Order"),
@@ -125,13 +126,16 @@ def test_protobuf_types_become_sql_types(shop: Any, store: kafkalite.Store, clie
     ]
     keys = [serialized(client, shop, "shop.Key", KEY, id=number) for number in range(3)]
     store.topic("orders").append_many(values, keys=keys)
+
     types = {row[0]: row[1] for row in store.sql("DESCRIBE orders")}
     assert [types[name] for name in columns] == [column[0] for column in columns.values()]
+
     full, empty, refund = store.sql("SELECT *, _key->>'id' AS id FROM orders")
     assert [(full[name], empty[name]) for name in columns] == [column[2:] for column in columns.values()]
     assert refund["reason"] == "late"
     assert refund["item"] is None
     assert refund["id"] == "2"
+
     assert next(store.sql("SELECT serial, price FROM orders EMIT CHANGES")) == (2**64 - 1, Decimal("-10.50"))
 
 

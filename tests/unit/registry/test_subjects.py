@@ -34,17 +34,23 @@ def test_a_topic_of_confluents_registry_is_continued(store: kafkalite.Store) -> 
     topic = store.topic("_schemas", cleanup_policy="compact")
     for key, value in CONFLUENTS:
         topic.append(value, key=key)
+
     with Registry(store, port=0) as registry:
         assert call(registry, "GET", "/subjects/s/versions") == (200, [2])
         assert call(registry, "GET", "/schemas/ids/9")[1]["schemaType"] == "PROTOBUF"
         assert call(registry, "GET", "/config") == (200, {"compatibilityLevel": "FULL"})
+
         status, answer = call(registry, "POST", "/subjects/new/versions", {"schema": '"string"'})
         assert status == 200
         assert answer["id"] == 10
+
         call(registry, "POST", "/subjects/new/versions", {"schema": '"int"'})
         call(registry, "PUT", "/config", {"compatibility": "NONE"})
-        assert call(registry, "DELETE", "/subjects/s/versions/2") == (200, 2)
-        assert call(registry, "DELETE", "/subjects/s/versions/2?permanent=true") == (200, 2)
+        soft_deletion = call(registry, "DELETE", "/subjects/s/versions/2")
+        assert soft_deletion == (200, 2)
+        hard_deletion = call(registry, "DELETE", "/subjects/s/versions/2?permanent=true")
+        assert hard_deletion == (200, 2)
+
     records = [(record.key, record.value) for record in topic.read(start=len(CONFLUENTS))]
     assert records == [
         (

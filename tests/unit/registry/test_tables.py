@@ -110,11 +110,14 @@ def test_avro_types_become_sql_types(store: kafkalite.Store, client: SchemaRegis
         "ratio": ("double", math.inf, "DOUBLE"),
         "absent": (["null", "long"], None, "BIGINT"),
     }
+
     schema = json.loads(order(*((name, column[0]) for name, column in columns.items())))
     value = {name: column[1] for name, column in columns.items()}
     store.topic("orders").append(registered(client, "orders-value", schema, value))
+
     types = {row[0]: row[1] for row in store.sql("DESCRIBE orders")}
     assert [types[name] for name in columns] == [column[2] for column in columns.values()]
+
     (row,) = store.sql("SELECT * FROM orders WHERE price > 9.99 AND day = '2026-03-01' AND ratio > 1 AND size = 'M'")
     assert {name: row[name] for name in columns} == value
 

@@ -43,7 +43,9 @@ def test_values_and_types_come_back(store: kafkalite.Store) -> None:
     }
     topic = store.topic("t")
     table = pa.table(columns)
+
     topic.append_table(table)
+
     assert topic.to_arrow().read_all().select(list(columns)) == table
     assert store.sql("SELECT * FROM t").arrow().select(list(columns)).to_pylist() == table.to_pylist()
 

@@ -319,7 +319,8 @@ class Sale:
 
 
 def test_a_typed_handle_gives_sql_types(store: kafkalite.Store) -> None:
-    topic, noon = store.topic("t", key=kafkalite.json(str), value=Sale), dt.datetime(2026, 3, 1, 12)  # noqa: DTZ001
+    topic = store.topic("t", key=kafkalite.json(str), value=Sale)
+    noon = dt.datetime(2026, 3, 1, 12)  # noqa: DTZ001
     topic.append(Sale(Decimal("9.99"), noon, b"\xff", Size.SMALL, "open", 1), key="a")
     topic.append(Sale(Decimal("10.500000000001"), noon, b"\x00", Size.LARGE, "paid", 2**64), key="b")
     query = "SELECT max(price), max(hour(time)), max(data), max(size), max(state), sum(count), max(_key) FROM t"

@@ -59,18 +59,22 @@ def test_drop_removes_the_query_and_keeps_the_records(store: kafkalite.Store) ->
     store.sql(f"CREATE {TOTALS}")
     store.sql("CREATE TABLE copy AS SELECT * FROM totals")
     run(store)
+
     with pytest.raises(QueryError, match="'copy' reads 'totals'"):
         store.sql("DROP TABLE totals DELETE TOPIC")
     store.sql("DROP TABLE totals")
     assert len(latest(store, "totals")) == 2
+
     store.sql(f"CREATE {TOTALS.replace('GROUP', 'WHERE amount > 1 GROUP')}")
     run(store)
     assert list(store.sql("SELECT item, total FROM copy")) == [("pot", 2)]
+
     for name in ("copy", "totals"):
         store.sql(f"DROP TABLE {name} DELETE TOPIC")
     assert store.topics() == ["_sql", "orders"]
     assert store.admin.groups() == []
     assert read_latest(store, "_sql") == {}
+
     with pytest.raises(QueryError, match="no query"):
         store.sql("DROP TABLE totals")
     store.sql("DROP TABLE IF EXISTS totals")

@@ -19,7 +19,7 @@ def read(engine: Engine, name: str, partition: int = 0) -> list[bytes | None]:
 
 
 def room(engine: Engine) -> int:
-    """Bytes of the segment behind the tail, its END frame set aside."""
+    """Bytes of the segment after the tail, its END frame set aside."""
     positions = engine.index.positions()
     return positions.segment_size - segment.byte_of(positions.tail) - HEADER_SIZE
 

@@ -116,7 +116,8 @@ def test_a_fault_at_each_step_has_the_same_effect(
     outcomes = []
     for with_c in True, False:
         monkeypatch.setattr(accelerator, "is_enabled", with_c)
-        topic = used(store := open_store(tmp_path / f"{with_c}.klite"))
+        store = open_store(tmp_path / f"{with_c}.klite")
+        topic = used(store)
         with (
             Fault(at, error) as fault,
             pytest.raises((KeyboardInterrupt, kit.Killed, OSError, KafkaliteError)) as raised,
@@ -186,7 +187,8 @@ def test_a_call_under_its_own_lock_is_refused(engine: Engine, topic: Topic, lock
 def test_the_interval_flush_and_wakeups_follow(
     open_store: OpenStore, path: Path, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic = used(store := open_store(path, durability="interval"))
+    store = open_store(path, durability="interval")
+    topic = used(store)
     engine = engine_of(store)
     manual_clock.advance(5)
     monkeypatch.setattr(engine.wakeup, "_send", send := Mock())
@@ -204,8 +206,10 @@ def test_readers_checkpoints_and_the_next_segment_are_attended_to(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checkpoint, "CHECK_BATCHES", 10)
-    topic = used(store := open_store(path, durability="none"))
+    store = open_store(path, durability="none")
+    topic = used(store)
     engine = engine_of(store)
+
     calls = Mock()
     for owner, name in (
         (engine.index, "check_readers"),
@@ -214,11 +218,14 @@ def test_readers_checkpoints_and_the_next_segment_are_attended_to(
     ):
         getattr(calls, name).side_effect = getattr(owner, name)
         monkeypatch.setattr(owner, name, getattr(calls, name))
+
     with accepted(records=320):
         for _ in range(320):
             topic.append(b"x", key=b"k")
     assert calls.check_readers.call_count == 5
     assert calls.checkpoint_later.call_count == 32
+
+    # The next segment is prepared once more than half of this one is used.
     while (now := engine.positions()).tail % 2**32 <= now.segment_size // 2:
         calls.prepare_later.assert_not_called()
         with accepted(records=1):
@@ -268,10 +275,15 @@ def test_it_leaves_to_python(store: kafkalite.Store, engine: Engine, topic: Topi
 
 
 def test_a_conflict_changes_nothing(engine: Engine, topic: Topic) -> None:
-    before = engine.positions(), engine.last_transaction()
+    positions = engine.positions()
+    last_transaction = engine.last_transaction()
+
     with Fault(0) as fault, pytest.raises(OffsetConflictError):
         topic.append(b"x", key=b"k", expected_key_offset=0, expected_end_offset=5)
-    assert (fault.fault_points, engine.positions(), engine.last_transaction()) == ([], *before)
+
+    assert fault.fault_points == []
+    assert engine.positions() == positions
+    assert engine.last_transaction() == last_transaction
 
 
 def test_a_key_whose_record_is_at_offset_zero_exists(topic: Topic) -> None:
@@ -314,7 +326,8 @@ def test_an_abandoned_flush_is_written_again(engine: Engine, topic: Topic, monke
 def test_a_flush_covers_the_earlier_segment(
     open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    topic = used(store := open_store(tmp_path / "directory"))
+    store = open_store(tmp_path / "directory")
+    topic = used(store)
     engine = engine_of(store)
     _fill_segment(engine, topic)
     engine.commit(kit.append(bytes(500)), waits=False)
@@ -348,7 +361,8 @@ def test_damaged_rows_have_the_same_effect(
     outcomes: dict[bool, list[object]] = {True: [], False: []}
     for with_c, results in outcomes.items():
         monkeypatch.setattr(accelerator, "is_enabled", with_c)
-        topic = used(store := kafkalite.connect(tmp_path / f"{with_c}.klite"))
+        store = kafkalite.connect(tmp_path / f"{with_c}.klite")
+        topic = used(store)
         engine = engine_of(store)
         for size in 0, 1, 8, 9, 19, 20, 24, 25, 256, 264, 5000:
             for expected in None, -1, 0:
@@ -378,11 +392,14 @@ def test_the_event_loop_appends_only_what_need_not_wait(tmp_path: Path) -> None:
             with accepted(records=1):
                 await topic.append(b"in the loop")
             other.assert_called_once()
+
             with accepted(records=0):
                 with kit.busy(store._sync):
                     waiting = asyncio.create_task(topic.append(b"in a thread"))
                     await asyncio.sleep(0)
-                assert (await topic.append(b"after it")).offset == 3
-                assert (await waiting).offset == 2
+                later = await topic.append(b"after it")
+                earlier = await waiting
+                assert later.offset == 3
+                assert earlier.offset == 2
 
     asyncio.run(main())

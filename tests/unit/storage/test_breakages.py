@@ -31,7 +31,7 @@ from tests.unit.storage.kit import (
 
 
 def test_rebuild_ignores_frames_after_a_truncation(path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Frames behind a cut reached the disk all the same: a later scan must not follow them into the past."""
+    """Frames after a cut reached the disk all the same: a later scan must not follow them into the past."""
     store = kafkalite.connect(path)
     for name in (b"A", b"B"):
         store.topic("t").append(name)
@@ -41,13 +41,19 @@ def test_rebuild_ignores_frames_after_a_truncation(path: Path, monkeypatch: pyte
     whole = [(stored.position, stored.end) for stored in frames_of(path, LOG)][2:]
     place = copied(path, tmp_path, "copy")
     abandon(store)
+
+    # C and D are lost, and E takes the offset of C.
     kept = [_bytes(place, start, end) for start, end in whole]
     patch(place, acknowledged, bytes(whole[-1][1] - acknowledged))
     with kafkalite.connect(place) as cut:
         assert values(cut) == [b"A", b"B"]
-        assert cut.topic("t").append(b"E").offset == 2
+        appended = cut.topic("t").append(b"E")
+        assert appended.offset == 2
+
+    # The frames of C and D reappear.
     for (start, _), data in zip(whole, kept, strict=True):
         patch(place, start, data)
+
     for era in range(2, 4):
         reboot(monkeypatch)
         resolve(place).index.unlink()
@@ -110,14 +116,19 @@ def test_uncommitted_frames_never_duplicate_an_offset(path: Path, tmp_path: Path
     engine.allocator.is_preparing = True
     topic = store.topic("t")
     topic.append_many([b"committed"] * 10)
+
     with pytest.raises(Killed), Fault(2, Killed):
         engine.commit(append(*[b"orphan"] * 10))
     assert frames_of(path, LOG)[-1].position == engine.index.positions().tail
+
+    # A batch of a segment's size forces a roll.
     engine.allocator.prepare_ahead()
     large = sized(engine.index.positions().segment_size)
-    assert engine.commit(Operation([Append(LOG, large)])).offsets == [10]
+    committed = engine.commit(Operation([Append(LOG, large)]))
+    assert committed.offsets == [10]
     topic.append(b"last")
     expected = values(store)
+
     place = copied(path, tmp_path, "copy")
     assert store.check().ok
     store.close()
@@ -134,12 +145,14 @@ def test_torn_index_pages(path: Path, tmp_path: Path, monkeypatch: pytest.Monkey
     topic = store.topic("t", partitions=5)
     for number in range(300):
         topic.append(b"%d" % number)
+
     old = resolve(path).index.read_bytes()
     for number in range(300, 500):
         topic.append(b"%d" % number)
     expected = values(store)
     new = resolve(path).index.read_bytes()
     abandon(store)
+
     random_ = random.Random(1)
     for share in (0.02, 0.5, 0.98):
         pages = [
@@ -147,6 +160,7 @@ def test_torn_index_pages(path: Path, tmp_path: Path, monkeypatch: pytest.Monkey
             for at in range(0, len(new), 4096)
         ]
         resolve(path).index.write_bytes(b"".join(pages))
+
         reboot(monkeypatch)
         store = kafkalite.connect(path)
         assert values(store) == expected

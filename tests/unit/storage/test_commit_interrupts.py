@@ -102,16 +102,20 @@ def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, 
         if not takes_all:
             operations[1] = _decided(operations[1].appends)
         engine.committer._queue.extend(operations[:-1])
+
         with Interrupt(at) as interrupt, contextlib.suppress(KeyboardInterrupt):
             engine.committer.submit([operations[-1]], FORTY)
+
         try:
             settled(engine, operations, names)
         except AssertionError as error:
             raise AssertionError(f"interrupted in {interrupt.where}") from error
+
         catalog_changes.delete_topic(engine, "t")
         if interrupt.moments < at:
             break
         at += 1
+
     assert at > (15 if takes_all and accelerator.is_enabled else 50)  # C has no such moments
 
 

@@ -441,24 +441,30 @@ def test_frames_that_no_longer_verify_fail_the_store_and_a_new_era_begins(
     for number in range(3):
         topic.append(b"%d" % number)
     durable = engine_of(store).index.positions().durable
+
+    # A flush fails, and the frame that it should have made durable is damaged.
     bad_disk.broken = True
     bad_disk.times = 1
     with pytest.raises(StoreFailedError):
         topic.append(b"lost")
     flip(path, durable + 50)
+
     for _ in range(2):
         with pytest.raises(StoreFailedError, match="no longer verify"):
             topic.append(b"refused")
     assert state_of(path).state is SuperblockState.FAILED
     assert values(store) == [b"0", b"1", b"2"]
+
     copy = copied(path, tmp_path, "copy")
     with pytest.raises(StoreFailedError):
         store.close()
+
     for target in (path, copy):
         with kafkalite.connect(target) as again:
             assert values(again) == [b"0", b"1", b"2"]
             assert state_of(target).era == 1
-            assert again.topic("t").append(b"3").offset == 3
+            appended = again.topic("t").append(b"3")
+            assert appended.offset == 3
             assert again.check().ok
 
 

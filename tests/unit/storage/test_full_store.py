@@ -31,7 +31,9 @@ class Gateway:
     DAMAGED = b"the record that a repair loses"
 
     def __init__(self, open_store: OpenStore, path: Path, seed: int) -> None:
-        self.open_store, self.path, self.random = open_store, path, random.Random(seed)
+        self.open_store = open_store
+        self.path = path
+        self.random = random.Random(seed)
         self.store = store = open_store(path, max_store_bytes=self.BOUND, durability="none")
         store.topic("readings", retention_bytes=MIB // 2)
         store.topic("table", cleanup_policy="compact")

@@ -29,9 +29,9 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
         files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(tmp_path)
     path = tmp_path / name
-    (version, schema) = STORES[archive]
+    version, schema = STORES[archive]
     slot = (path / "superblock" if path.is_dir() else path).read_bytes()
-    # As in docs/format.md.
+    # The fields' offsets are those in docs/format.md.
     assert int.from_bytes(slot[8:10]) == version
     assert int.from_bytes(slot[88:92]) == schema
 
@@ -59,5 +59,6 @@ def test_a_golden_store_opens(tmp_path: Path, open_store: OpenStore, archive: Pa
     mails = store.topic("mails")
     assert [(record.deliver_at, record.value) for record in mails.scheduled()] == [(DUE, b"later")]
     assert not list(mails.read())
-    assert mails.cancel(next(mails.scheduled()).schedule_id) is True
+    is_canceled = mails.cancel(next(mails.scheduled()).schedule_id)
+    assert is_canceled is True
     assert mails.scheduled_count() == 0

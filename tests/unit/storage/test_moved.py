@@ -28,24 +28,30 @@ def test_moved_store_continues_and_never_touches_a_new_store_at_its_old_path(
     old = open_store(path)
     of_old = fill(old, b"old", 5)
     there = move(path, f"moved{path.suffix}")
+
     new = open_store(path)
     of_new = fill(new, b"new")
     of_old += fill(old, b"later")
     of_new += fill(new, b"later")
+
     assert values(old) == of_old
     assert values(new) == of_new
     assert old.check().ok
+
     background.finish(60)  # it may be preparing the next segment
     stats = old.admin.stats()
     extents = engine_of(old).journal.segments.extents()
     assert stats.segments == sum(extent.header is not None for extent in extents)  # a prepared one has none
     assert stats.journal_bytes == sum(extent.size for extent in extents)
+
     old.backup(tmp_path / "copy.klite")
     assert values(open_store(tmp_path / "copy.klite")) == of_old
+
     old.close()
     assert resolve(path).run.exists()
     assert not resolve(there).run.exists()
     assert values(open_store(there)) == of_old
+
     new.close()
     assert values(open_store(path)) == of_new
 

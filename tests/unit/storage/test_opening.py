@@ -178,7 +178,7 @@ def test_a_sealed_store_is_trusted(path: Path, rebuilds: list[Path], monkeypatch
 def test_shared_page_of_another_boot_or_mount_is_ignored(
     path: Path, monkeypatch: pytest.MonkeyPatch, restart: Callable[[pytest.MonkeyPatch], None]
 ) -> None:
-    """It would be believed: how far flushes came, and what members have in hand, stand there only."""
+    """It would be trusted: only it records the flushed position and the members' in-flight records."""
     store = kafkalite.connect(path)
     store.topic("t").append(b"x")
     page = engine_of(store).wakeup.page

@@ -55,38 +55,25 @@ def size_of(path: Path) -> int:
 def test_every_recovery_begins_an_era_and_keeps_everything(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     expected: list[bytes] = []
     for era in range(5):
-        with_era = []
         store = kafkalite.connect(path)
         topic = store.topic("t")
         assert values(store) == expected
         assert state_of(path).era == era
+
         for number in range(3):
             name = b"%d-%d" % (era, number)
-            assert topic.append(name).offset == len(expected)
+            appended = topic.append(name)
+            assert appended.offset == len(expected)
             expected.append(name)
-            with_era.append(name)
         assert store.check().ok
         assert list(topic.batches())[-1].leader_epoch == era
+
         abandon(store)
         reboot(monkeypatch)
+
     with kafkalite.connect(path) as store:
-        assert [batch.leader_epoch for batch in store.topic("t").batches()] == [
-            0,
-            0,
-            0,
-            1,
-            1,
-            1,
-            2,
-            2,
-            2,
-            3,
-            3,
-            3,
-            4,
-            4,
-            4,
-        ]
+        epochs = [batch.leader_epoch for batch in store.topic("t").batches()]
+        assert epochs == [0, 0, 0, 1, 1, 1, 2, 2, 2, 3, 3, 3, 4, 4, 4]
 
 
 def test_recoveries_without_an_append_between_them(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -252,7 +239,7 @@ def test_commit_over_several_logs_is_atomic(path: Path, tmp_path: Path) -> None:
 
 
 def test_truncated_frames_never_return(path: Path, tmp_path: Path) -> None:
-    """Frames behind the cut verify, and follow: only the next segment's header says that they do not count."""
+    """Frames after the cut verify, and follow: only the next segment's header says that they do not count."""
     crashed(path, "none")
     place = copied(path, tmp_path, "copy")
     third = user_frames(place)[3]

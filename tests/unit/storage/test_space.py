@@ -55,20 +55,27 @@ def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
         count = fill(lambda _: topic.append(VALUE))
         assert count * len(VALUE) > BOUND // 3
         fill(lambda _: topic.append(b"x" * 1000))
+
         for refused in (
             lambda: topic.append(VALUE, delay=timedelta(hours=1)),
             lambda: topic.append(VALUE, expected_end_offset=topic.end_offsets()[0]),
         ):
             with pytest.raises(StoreFullError):
                 refused()
+
+        # Groups can still store their progress.
         with store.consumer_group("g", topic) as group:
-            assert len(list(group.records(until="end"))) == topic.end_offsets()[0]
+            consumed = list(group.records(until="end"))
+            assert len(consumed) == topic.end_offsets()[0]
         with store.share_group("s", topic) as queue:
             queue.accept(queue.poll(max_records=1, timeout=1)[0])
+
         with pytest.raises(StoreFullError):  # also where the segment from the reserve has room
             topic.append(b"x")
+
         topic.delete_records({0: count // 2})
         topic.append(VALUE)
+
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 

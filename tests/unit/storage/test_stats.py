@@ -21,7 +21,11 @@ __all__ = ["path"]  # fixtures
 def test_counters_of_a_new_store_are_zero(path: Path) -> None:
     with kafkalite.connect(path) as store:
         totals = store.admin.stats()
-        assert (totals.commits, totals.batches, totals.records, totals.flushes, totals.appended_bytes) == (0,) * 5
+        assert totals.commits == 0
+        assert totals.batches == 0
+        assert totals.records == 0
+        assert totals.flushes == 0
+        assert totals.appended_bytes == 0
         assert totals.topics == 0
         assert totals.partitions == 0
         assert totals.segments == 1
@@ -95,25 +99,38 @@ def test_watch_counts_incrementally_and_drops_removed_records(path: Path) -> Non
     with kafkalite.connect(path) as store:
         topic = store.topic("t", partitions=2)
         watch = PartitionWatch(engine_of(store))
-        assert watch.poll() == [("t", 0, 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0, 0)]
+        empty = watch.poll()
+        assert empty == [("t", 0, 0, 0, 0, 0, 0, 0), ("t", 1, 0, 0, 0, 0, 0, 0)]
+
         topic.append(bytes(1000), partition=0)
         size = watch.poll()[0].size_bytes or 0
         assert size > 1000
+
         topic.append_many([b"x"] * 9, partition=0)
         first = watch.poll()[0]
         assert first.size_bytes is not None
         assert first.start_offset == 0
         assert first.end_offset == 10
         assert first.appended_bytes == first.size_bytes > size
+
         topic.delete_records({0: 1})
-        assert watch.poll()[0] == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 9, 10)
+        trimmed = watch.poll()[0]
+        assert trimmed == ("t", 0, 1, 10, first.size_bytes - size, first.appended_bytes, 9, 10)
+
         topic.delete_records({0: 4})  # inside a batch
-        assert watch.poll(["t"])[0].records == 6
+        trimmed = watch.poll(["t"])[0]
+        assert trimmed.records == 6
+
         topic.delete_records({0: 10})
-        assert watch.poll()[0] == ("t", 0, 10, 10, 0, first.appended_bytes, 0, 10)
-        assert PartitionWatch(engine_of(store)).poll() == [("t", 0, 10, 10, 0, 0, 0, 10), ("t", 1, 0, 0, 0, 0, 0, 0)]
+        emptied = watch.poll()[0]
+        assert emptied == ("t", 0, 10, 10, 0, first.appended_bytes, 0, 10)
+
+        of_new_watch = PartitionWatch(engine_of(store)).poll()
+        assert of_new_watch == [("t", 0, 10, 10, 0, 0, 0, 10), ("t", 1, 0, 0, 0, 0, 0, 0)]
+
         store.delete_topic("t")
-        assert watch.poll() == []
+        remaining = watch.poll()
+        assert remaining == []
         assert store.check().ok
 
 

@@ -78,15 +78,18 @@ def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) ->
     with kafkalite.connect(template / store_name, durability="none") as store:
         store.topic("t").append(b"x")
     shutil.copytree(template, home)
+
     for name in names_of(resolve(path)):
         for action, is_trusted in ((use, True), (use, False), (kafkalite.vacuum, False), (damage_and_repair, False)):
             shutil.rmtree(home)
             shutil.copytree(template, home)
             if is_trusted:  # the index of a copy is rebuilt
                 kafkalite.connect(path).close()
+
             name.parent.mkdir(parents=True, exist_ok=True)
             name.unlink(missing_ok=True)
             PLANTS[plant](name, outside)
+
             with contextlib.suppress(KafkaliteError):
                 action(path)
             assert contents(outside) == before, (name, action)
@@ -100,7 +103,7 @@ def test_a_link_in_place_of_the_run_directory_is_removed(tmp_path: Path) -> None
     with kafkalite.connect(place.path):
         (place.run / "x").symlink_to(outside)
     assert contents(outside) == before
-    assert os.path.lexists(place.run) is False
+    assert not os.path.lexists(place.run)
 
 
 @pytest.mark.needs("modes")

@@ -153,7 +153,7 @@ def test_kafka_client_member_id_maps_to_a_file_name(processes: tuple[Process, Pr
     name = file_name(member_id)
     assert not name.strip("0123456789abcdef")
     assert len(name) == 15
-    assert (file_name(f"{member_id}.") == name) is False
+    assert file_name(f"{member_id}.") != name
     assert other.files.find(member_id) is None
     owner.files.create(name, 7)
     assert other.files.is_alive(member_id)

@@ -142,9 +142,11 @@ def test_a_wrong_argument_is_refused_by_its_name(app: Tasks) -> None:
         (str | date, DAY),
         (dict[str, Any], {"a": FILE}),
     ]
+
     for number, (hint, value) in enumerate(rows):
         with pytest.raises(SerializationError, match=f"argument 'value' of task {number} "):
             declare(app, echo_of(hint), str(number)).enqueue(value)
+
     assert not list(app.find())
 
 
@@ -302,9 +304,11 @@ def test_bad_declarations_are_refused(app: Tasks) -> None:
         {"queue_name": ""},
         {"discard_result": 1},
     ]
+
     for options in declarations:
         with pytest.raises(ConfigError):
             app.task(**options)(lambda: None)
+
     with pytest.raises(ConfigError, match="defaults"):
         app.task(cron="* * * * *")(lambda needed: None)
     with pytest.raises(ConfigError, match="yield"):

@@ -67,6 +67,7 @@ def completed(words: str, **environment: str) -> list[str]:
             **environment,
         },
     )
+
     assert done.stderr == ""
     return [line.partition(",")[2] for line in done.stdout.splitlines() if line]
 

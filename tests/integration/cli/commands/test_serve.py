@@ -56,23 +56,28 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
 def test_a_store_in_memory_prints_its_addresses_and_leaves_nothing(tmp_path: Path, ending: str) -> None:
     command = [sys.executable, "-m", "kafkalite", "serve", ":memory:", "--port", "0", "--registry-port", "0"]
     command += ["--http-port", "0", "-c", "node.id=7", "-c", "log.retention.check.interval.ms=500"]
+
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment(), cwd=tmp_path) as process:
         try:
             ready = json.loads(process.stdout.readline())
             for url, text in ((f"{ready['registry']}/subjects", b"[]"), (ready["metrics"], b"kafkalite_ready 1.0")):
                 with urllib.request.urlopen(url) as answer:
                     assert text in answer.read()
+
             with WireClient("127.0.0.1", int(ready["bootstrap"].removeprefix("127.0.0.1:"))) as client:
                 metadata = client.call(METADATA, MetadataRequest(topics=[MetadataRequestTopic(name="orders")]))
             assert metadata.controller_id == 7
+
             with kafkalite.connect(ready["path"], create=False) as store:
                 assert store.topics() == ["_schemas", "orders"]
                 assert store.settings["log_retention_check_interval_ms"] == 500
         finally:
             process.send_signal(signal.Signals[ending])
-        assert process.communicate(timeout=60)[0] == ""
+        output = process.communicate(timeout=60)[0]
+
+    assert output == ""
     assert process.returncode == 0
-    assert Path(ready["path"]).exists() is False
+    assert not Path(ready["path"]).exists()
     assert list(tmp_path.iterdir()) == []
 
 

@@ -215,7 +215,7 @@ def test_waits_for_its_topic(directory: Path, path: Path, kind: tuple[str, ...],
         process.terminate()
         log += process.stderr.read()
     assert process.returncode == 0
-    assert ("does not exist" in log) is False
+    assert "does not exist" not in log
     assert ("closed" in log) == is_created
 
 

@@ -32,14 +32,17 @@ async def consume(bootstrap: str, topics: str, group: str) -> None:
 async def transact(bootstrap: str, topic: str, output: str) -> None:
     task = asyncio.current_task()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+
     consumer = AIOKafkaConsumer(
         topic, bootstrap_servers=bootstrap, group_id=output, auto_offset_reset="earliest", enable_auto_commit=False,
         isolation_level="read_committed",
     )  # fmt: skip
+
     async with consumer, AIOKafkaProducer(bootstrap_servers=bootstrap, transactional_id=output) as producer:
         try:
             while True:
                 polled = await consumer.getmany(timeout_ms=100, max_records=10)
+                # Each batch is written twice: in a transaction that is aborted, then in one that is committed.
                 for is_commit in (False, True) if polled else ():
                     await producer.begin_transaction()
                     for records in polled.values():

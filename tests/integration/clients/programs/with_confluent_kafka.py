@@ -37,10 +37,13 @@ def transact(bootstrap: str, topic: str, output: str) -> None:
     consumer.subscribe([topic])
     producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": output})
     producer.init_transactions()
+
     ended: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _frame: ended.append(number))
+
     while not ended:
         values = [message.value() for message in consumer.consume(10, 0.1) if message.error() is None]
+        # Each batch is written twice: in a transaction that is aborted, then in one that is committed.
         for is_commit in (False, True) if values else ():
             producer.begin_transaction()
             for value in values:
@@ -52,6 +55,7 @@ def transact(bootstrap: str, topic: str, output: str) -> None:
                 producer.commit_transaction()
             else:
                 producer.abort_transaction()
+
     consumer.close()
 
 

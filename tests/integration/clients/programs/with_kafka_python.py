@@ -34,10 +34,13 @@ def transact(bootstrap: str, topic: str, output: str) -> None:
     )  # fmt: skip
     producer = KafkaProducer(bootstrap_servers=bootstrap, transactional_id=output)
     producer.init_transactions()
+
     ended: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _frame: ended.append(number))
+
     while not ended:
         polled = consumer.poll(100, max_records=10)
+        # Each batch is written twice: in a transaction that is aborted, then in one that is committed.
         for is_commit in (False, True) if polled else ():
             producer.begin_transaction()
             for records in polled.values():
@@ -52,6 +55,7 @@ def transact(bootstrap: str, topic: str, output: str) -> None:
                 producer.commit_transaction()
             else:
                 producer.abort_transaction()
+
     consumer.close()
 
 

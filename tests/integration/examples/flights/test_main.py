@@ -48,6 +48,7 @@ def demo(temporary: Path, *arguments: object, **variables: str) -> subprocess.Co
 
 def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
     done = demo(temporary, *SMALL)
+
     assert done.returncode == 0
     assert done.stderr == ""
     for expected in (

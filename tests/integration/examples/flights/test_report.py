@@ -48,10 +48,12 @@ def printed(flights: Flights, width: int, encoding: str = "utf-8") -> str:
 
 def test_piped_output_is_plain_and_fits_80_columns(january: Flights) -> None:
     text = printed(january, 80)
+
     assert "\x1b" not in text
     assert "\r" not in text
     assert max(map(len, text.splitlines())) <= 80
     assert all(line == line.rstrip() for line in text.splitlines())
+
     for expected in (
         "27,004 departures, 2.5 MB",
         "to IAH   flushed and received in 1.2 ms",

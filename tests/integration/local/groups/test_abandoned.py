@@ -72,7 +72,7 @@ def test_a_consumer_group_collected_inside_a_commit_leaves_after_it(
         abandon(groups)
         append_while_collecting(topic, monkeypatch, "was not closed")
         until(lambda: other.poll(timeout=0.05, max_records=1), "the other member gets a record")
-        assert other.position() == {FIRST: 2}  # 0 and 1 were confirmed, 2 was in hand
+        assert other.position() == {FIRST: 2}  # 0 and 1 were confirmed, 2 was in flight
 
 
 def test_a_share_group_collected_inside_a_commit_releases_its_records_after_it(

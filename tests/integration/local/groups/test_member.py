@@ -20,6 +20,7 @@ def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: Open
         records = iter(group)
         next(records)
         parents = membership(group).file.name
+
         pid = os.fork()
         if not pid:
             status = 1
@@ -28,6 +29,7 @@ def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: Open
                     with pytest.raises(ForkedError, match="join in the child"):
                         call()
                 group.close()  # harmless
+
                 with store.consumer_group("h", topic) as mine:
                     assert offsets(mine.records(until="end")) == [0, 1, 2, 3, 4, 5]
                     assert list(engine_of(store).member_files.own) != [parents]
@@ -38,6 +40,8 @@ def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: Open
                 traceback.print_exc()
             finally:
                 os._exit(status)
+
+        # The child has not affected the parent's membership.
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
         assert list(group.members().values()) == [[FIRST]]
         assert offsets(group.records(until="end")) == [0, 1, 2, 3, 4, 5]

@@ -32,8 +32,8 @@ def test_threads_and_a_forked_child_share_a_writer(open_store: OpenStore) -> Non
             while left:
                 try:
                     writer.commit_transaction(conditional(topic, b"%d" % (last + 1), last), TIMEOUT)
-                    left = left - 1
-                    last = last + 1
+                    left -= 1
+                    last += 1
                 except kafkalite.OffsetConflictError as conflict:
                     last = conflict.actual
 

@@ -100,7 +100,7 @@ class Hosts:
         return WireClient("127.0.0.1", self.ports[name])
 
     def leader(self, name: str) -> WireClient:
-        """A client of the leader. Its server begins anew when it takes over, and drops earlier connections."""
+        """A client of the leader. Its server restarts when it takes over, and drops earlier connections."""
         group = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id="g", topics=None)])
 
         def leads() -> bool:

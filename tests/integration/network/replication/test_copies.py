@@ -179,19 +179,23 @@ def test_the_first_host_does_not_initialize_over_existing_replicas(
     with healthy.leader("a") as client:
         append(client, b"after the backup")
     expected = healthy.values("a")
+
     healthy.stop("bca")
     lose_etcd(healthy)
     shutil.rmtree(tmp_path / "a")
     if has_backup:
         (tmp_path / "backup").rename(tmp_path / "a")
+
     healthy.start("a")
     until(lambda: "b, c must first confirm" in healthy.problems()["a"])
     healthy.start("bc")
     until(lambda: all("cluster recover" in problem for problem in healthy.problems().values()))
     until(lambda: healthy.roles() == {"a": "waits for the cluster", "b": "follower", "c": "follower"})
+
     name = recovered(healthy, force=False)
     until(lambda: healthy.errors or not healthy.problems())
     until(lambda: healthy.node(name).is_leading)
+
     assert healthy.values(name) == expected
     assert not has_backup or "empty directory" in str(healthy.errors.pop("a"))
 

@@ -278,10 +278,12 @@ def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
     peers = ",".join(f"{name}=127.0.0.1:{reserve_host_ports()}" for name in "abc")
     hosts = {name: Host(tmp_path / name, name, peers, config={"super.users": "User:ANONYMOUS"}) for name in "abc"}
     first = hosts["a"].members["a"]
+
     with contextlib.closing(EtcdProcess(tmp_path / "c-etcd", "c", hosts["c"].members, lambda _: True)) as alone:
         until(alone._finds_data)
         if has_answered:
             alone.record_answer()
+
     with ThreadPoolExecutor() as pool:
         try:
             running = [pool.submit(host.run) for host in hosts.values()]
@@ -294,6 +296,7 @@ def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
         finally:
             for host in hosts.values():
                 host.stop()
+
         for future in running:
             future.result()
 

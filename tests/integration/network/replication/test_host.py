@@ -107,9 +107,12 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
         store.topic("t").append(b"before")
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
+
     with hosts.leader("a") as first, hosts.client("b") as follower:
         append(first, b"after")
         until(lambda: all(is_in_sync for _, is_in_sync in quorum(follower)[1]))
+
+        # A follower describes the whole cluster.
         metadata = follower.call(METADATA, MetadataRequest(topics=None))
         (partition,) = metadata.topics[0].partitions
         assert partition.leader_id == 1
@@ -119,17 +122,23 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
             enumerate(hosts.ports.values(), 1)
         )
         until(lambda: quorum(first) == (1, [(1, True), (2, True), (3, True)]))
+
         listed = follower.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(resource_types=[BROKER]))
         assert [resource.resource_name for resource in listed.config_resources] == ["1", "2", "3"]
         asked = DescribeConfigsResource(resource_type=BROKER, resource_name="2", configuration_keys=None)
         assert follower.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[asked])).results[0].configs
-        assert produce(follower, "t", sent(b"x")).error_code == NOT_LEADER_OR_FOLLOWER
+
+        # It refuses the requests that only the leader can serve.
+        produced = produce(follower, "t", sent(b"x"))
+        assert produced.error_code == NOT_LEADER_OR_FOLLOWER
         topic = CreatableTopic(name="new", num_partitions=1, replication_factor=3, assignments=(), configs=())
         refused = follower.call(CREATE_TOPICS, CreateTopicsRequest(topics=[topic]))
         assert refused.topics[0].error_code == NOT_CONTROLLER
         assert fetch(follower, "t", 0).error_code == NOT_LEADER_OR_FOLLOWER
         group = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id="g", topics=None)])
         assert follower.call(OFFSET_FETCH, group).groups[0].error_code == ErrorCode.NOT_COORDINATOR
+
+        # Only the leader lists groups and transactions.
         claim(first, "writer")
         commit_offset(first, "g")
         for client, groups, names in ((first, ["g"], ["writer"]), (follower, [], [])):
@@ -138,6 +147,8 @@ def test_a_store_becomes_a_cluster_that_clients_see_as_one(hosts: Hosts, tmp_pat
             assert [transaction.transactional_id for transaction in listed.transaction_states] == names
         described = follower.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["g"]))
         assert described.groups[0].error_code == ErrorCode.NOT_COORDINATOR
+
+    # A follower's store can be read locally, but not written.
     with kafkalite.connect(tmp_path / "b") as copy:
         until(lambda: [record.value for record in copy.topic("t").read()] == [b"before", b"after"])
         with pytest.raises(NotLeaderError, match=str(hosts.ports["a"])):
@@ -184,19 +195,23 @@ def test_a_follower_forwards_changes_that_clients_send_to_any_broker(hosts: Host
         (CREATE_ACLS, CreateAclsRequest(creations=[acl]), "results"),  # the first one: it locks no super user out
         (DELETE_ACLS, DeleteAclsRequest(filters=[every]), "filter_results"),
     ]
+
     hosts.start("abc")
     until(lambda: hosts.roles() == {"a": "leader", "b": "follower", "c": "follower"})
     with hosts.leader("a") as leads:
         create_topic(leads, "t")
         append(leads, b"x")  # so the other hosts have the topic
         until(lambda: not hosts.problems())
+
         for api, request, results in requests:
             with hosts.client("b") as client:
                 (outcome,) = getattr(client.call(api, request), results)
             assert outcome.error_code == 0
+
         with hosts.client("c") as client:
             new = MetadataRequest(topics=[MetadataRequestTopic(name="new")], allow_auto_topic_creation=True)
-            assert client.call(METADATA, new).topics[0].error_code == 0
+            metadata = client.call(METADATA, new)
+            assert metadata.topics[0].error_code == 0
 
 
 @needs_etcd

@@ -26,6 +26,7 @@ def test_recovery_elects_the_host_with_all_acknowledged_records(
     until(lambda: sorted(map(str, hosts.roles().values())) == ["follower", "follower", "leader"])
     members = parse_peers(hosts.peers)
     client = Etcd([hosts.etcd])
+
     with contextlib.closing(client):
         with hosts.leader("a") as leader:
             create_topic(leader, "t")
@@ -33,25 +34,36 @@ def test_recovery_elects_the_host_with_all_acknowledged_records(
             before = client.get(RECORD)[0].value
             with pytest.raises(ConfigError, match="nothing to recover"):
                 recover(members, client, force=False)
+
+            # Host c misses these records.
             hosts.stop("c")
             for number in range(5):
-                assert not produce(leader, "t", sent(b"%d" % number)).error_code
+                produced = produce(leader, "t", sent(b"%d" % number))
+                assert not produced.error_code
+
         with monkeypatch.context() as patched:
             patched.setattr(node, "request_status", lambda *_: {"heard_epoch": 0})  # as if a stopped after it answered
             hosts.stop("a")
             until(lambda: hosts.roles().get("b") == "taking over")  # in an epoch that the old state does not know
+
+        # etcd loses its state, or returns to an old one.
         client.put(RECORD, before if has_old_state else None)
         client.put(FLOOR, None)
         hosts.stop("b")
+
         hosts.start("c")
         until(lambda: hosts.roles().get("c") == "follower")
         with pytest.raises(NotEnoughReplicasError, match="a, b do not answer"):
             recover(members, client, force=False)
+
         hosts.start("b")
         until(lambda: hosts.roles() == {"a": None, "b": "follower", "c": "follower"})
-        assert recover(members, client, force=False) == "b"
+        elected = recover(members, client, force=False)
+        assert elected == "b"
         with hosts.leader("b") as leader:
-            assert not produce(leader, "t", sent(b"after")).error_code
+            produced = produce(leader, "t", sent(b"after"))
+            assert not produced.error_code
+
     hosts.start("a")
     expected = [*(b"%d" % number for number in range(5)), b"after"]
     for name in "abc":

@@ -55,6 +55,7 @@ def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd:
     with kafkalite.connect(tmp_path / "a") as store:
         store.admin.add_user("alice", "secret")
     (tmp_path / "login").write_text("sasl.mechanism=SCRAM-SHA-256\nsasl.username=alice\nsasl.password=secret\n")
+
     command = [sys.executable, "-m", "kafkalite", "cluster", "run", "--peers", peers, "--etcd", etcd]
     command += ["--secret", str(tmp_path / "cluster.pem"), "--command-config", str(tmp_path / "login")]
     hosts = [
@@ -65,6 +66,7 @@ def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd:
         )
         for name, port in registries.items()
     ]
+
     try:
         for number, (host, port) in enumerate(zip(hosts, registries.values(), strict=True)):
             log = ""
@@ -73,12 +75,15 @@ def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd:
                 line = host.stderr.readline()
                 assert line, log
                 log += line
+
             config = {"url": f"https://127.0.0.1:{port}", "basic.auth.user.info": "alice:secret"}
             with SchemaRegistryClient(config | {"ssl.ca.location": str(certificate)}) as client:
-                assert client.register_schema(f"s{number}", schema(number)) == number + 1
+                schema_id = client.register_schema(f"s{number}", schema(number))
+                assert schema_id == number + 1
     finally:
         for host in hosts:
             host.terminate()
         for host in hosts:
             host.communicate(timeout=60)
+
     assert [host.returncode for host in hosts] == [0, 0, 0]

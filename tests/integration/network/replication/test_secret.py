@@ -154,7 +154,8 @@ def test_a_secret_can_be_extended_to_another_address(secret: Secret, tmp_path: P
     make_secret(str(tmp_path / "new.pem"), ["10.0.0.9"], secret)
     client = ssl.create_default_context(cafile=tmp_path / "cluster-certificate.pem")
     client.verify_flags |= ssl.VERIFY_X509_STRICT
-    server, (server_socket, two) = Secret(tmp_path / "new.pem").for_clients(), socket.socketpair()
+    server = Secret(tmp_path / "new.pem").for_clients()
+    server_socket, two = socket.socketpair()
     with ThreadPoolExecutor() as pool, server_socket, two:
         accepted = pool.submit(server.wrap_socket, two, server_side=True)
         with client.wrap_socket(server_socket, server_hostname="10.0.0.9"):

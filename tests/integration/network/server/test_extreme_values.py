@@ -109,9 +109,11 @@ class Client:
             return {"?": rng.random() < 0.5, "d": 1.0, "H": 0}[code]
         if name in ("max_wait_ms", "acks"):
             return int(name == "acks")  # so that there is a response, at once
+
         if self._is_extreme():
             limit = 2 ** (8 * struct.calcsize(code) - 1)
             return rng.choice([-limit, -2, -1, 0, 1, limit - 2, limit - 1])
+
         if name == "generation_id_or_member_epoch":
             return self._known.get("generation_id", self._known.get("member_epoch", -1))
         usual = {"session_timeout_ms": 6000, "rebalance_timeout_ms": 1, "transaction_timeout_ms": 300, "count": 3}
@@ -172,12 +174,14 @@ def test_extreme_values_in_plausible_requests_break_nothing(
     names = [api.request.__name__ for api in apis]
     weights = [0.05 if name.startswith(RARE) else 4 if any(map(name.count, FREQUENT)) else 1 for name in names]
     client = Client(store, rng)
+
     with serve(store, port=0, auto_create_topics_enable=False) as server:
         wire = WireClient(server.host, server.port)
         for number, api in enumerate(rng.choices(apis, weights, k=REQUESTS)):
             store.topic("log")
             if "table" not in store.topics():
                 store.topic("table", cleanup_policy="compact")
+
             version = rng.choice([api.last, rng.randint(api.first, api.last)])
             request = client.request(api.request, version)
             wire.socket.settimeout(0.1 if api.request.__name__.startswith(("JoinGroup", "SyncGroup")) else 60)
@@ -186,10 +190,12 @@ def test_extreme_values_in_plausible_requests_break_nothing(
             except (ConnectionError, TimeoutError):  # it was refused, or waits for other members
                 wire.socket.close()
                 wire = WireClient(server.host, server.port)
+
             assert not caplog.records, f"version {version} of {request!r:.2000}\n{caplog.text}"
             if number % AUDIT_EVERY == AUDIT_EVERY - 1:
                 audit(store, server, tmp_path / f"copy-{number}.klite")
         wire.socket.close()
+
     for group in store.admin.groups():  # an embedded member continues from whatever a client has committed
         with contextlib.suppress(ConfigError), store.consumer_group(group.group_id, "log") as member:
             member.poll(timeout=0)

@@ -268,6 +268,7 @@ def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, 
     version = api.last
     request = most_expensive(api, version, COSTLIEST[name], wide_store.topic("t")._state.topic_id)
     wide_store.backup(tmp_path / "copy.klite")
+
     with ThreadPoolExecutor(1) as thread, served(tmp_path / "copy.klite") as (pid, connect):
         greedy = connect()
         other = connect()
@@ -278,6 +279,7 @@ def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, 
             setattr(request, field, producer_id)
         raw = greedy.encoded(api, request, version)
         round_trip(other)
+
         times = [cpu_seconds(pid)]
         answer = thread.submit(lambda: (greedy.socket.sendall(raw), greedy.receive_frame()))
         while len(times) == 1 or not answer.done():
@@ -288,6 +290,7 @@ def test_a_second_client_continues(wide_store: kafkalite.Store, tmp_path: Path, 
         answer.result()  # the request was within the limits: its connection was not closed
         round_trip(other)
         times.append(cpu_seconds(pid))
+
         stall = max(after - before for before, after in zip(times, times[1:], strict=False))  # noqa: RUF007
         print(f"{name}: {times[-1] - times[0]:.1f} s of CPU, stall {stall:.2f} s, {peak_mb(pid)} MB")
         assert stall < MAX_STALL_SECONDS
@@ -312,22 +315,27 @@ def test_connections_and_members_leave_descriptors_for_the_store(tmp_path: Path)
         store.admin.add_user("alice", "secret")
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (before[1], before[1]))
+
     with served(tmp_path / "shop") as (pid, connect), contextlib.ExitStack() as strangers:
         strangers.callback(resource.setrlimit, resource.RLIMIT_NOFILE, before)
         for number in range(300):
             if not number % 30:
                 alice = connect()
-                assert log_in(alice, "PLAIN", "alice", "secret") == 0
+                error_code = log_in(alice, "PLAIN", "alice", "secret")
+                assert error_code == 0
             alice.call(
                 SHARE_GROUP_HEARTBEAT, ShareGroupHeartbeatRequest(group_id=f"{number}", member_id="m", member_epoch=0)
             )
+
         for number in range(1100):
             strangers.enter_context(socket.create_connection(alice.socket.getpeername(), PATIENCE_SECONDS))
             if not number % 50:  # lets the server empty its backlog
                 alice.call(METADATA, MetadataRequest(topics=None))
                 time.sleep(0.05)
+
         newcomer = connect()
-        assert log_in(newcomer, "PLAIN", "alice", "secret") == 0
+        error_code = log_in(newcomer, "PLAIN", "alice", "secret")
+        assert error_code == 0
         offsets = [produce(alice, "other", sent(bytes(400_000))).base_offset for _ in range(150)]
         assert offsets == list(range(150))
         assert {fetch(newcomer, "other", offset).error_code for offset in offsets} == {0}

@@ -54,6 +54,7 @@ def test_backup_beside_writers_has_all_acknowledged_commits_without_gaps(
     stop = tmp_path / "stop"
     acks = [tmp_path / f"acks.{writer}" for writer in range(WRITERS)]
     children = [function(f"{__name__}:write", path, writer, acks[writer], stop) for writer in range(WRITERS)]
+
     try:
         made = backups(path, acks, children, tmp_path)
         stop.touch()
@@ -62,6 +63,7 @@ def test_backup_beside_writers_has_all_acknowledged_commits_without_gaps(
     finally:
         for child in children:
             child.close()
+
     whole = rows(path)
     counts = []
     for backup, known in made:

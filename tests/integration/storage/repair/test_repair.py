@@ -32,6 +32,7 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
     path = tmp_path / name
     damaged_shop(path)
     journal = {file.name: file.read_bytes() for file in small_store.journal_files(path)}
+
     step = 0
     done = False
     while not done:
@@ -40,6 +41,7 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
         place.mkdir()
         victim = place / path.name
         (shutil.copytree if path.is_dir() else shutil.copy)(path, victim)
+
         fault = Fault(step, error)
         try:
             with fault:
@@ -49,17 +51,21 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
             LEDGER.fault("repair", f"{path.name} {step}", str(error))
         if done:
             break
+
         replacement.locate(victim)
         here = {file.name: file.read_bytes() for file in small_store.journal_files(victim)}
         beside = victim.with_name(f"{victim.name}.damaged-1")
         if here != journal:  # replaced
             kept = {file.name: file.read_bytes() for file in small_store.journal_files(beside)}
             assert list(kept.values()) == list(journal.values())
+
+        # A second repair completes the interrupted one.
         kafkalite.repair(victim)
         assert read(victim) == [b"0", b"4", b"both", b"last", b"1", b"3", b"5", b"both", b"last"]
         assert_sound(victim)
         assert not list(place.glob("*.replacing*"))
         shutil.rmtree(place)
+
     assert step > 15
 
 

@@ -59,15 +59,22 @@ class Application:
         """When each writer's appends returned."""
         self.bulk_bytes = 0
         """The size of the large append that is requested or in progress."""
-        self.counts, self.errors = Counter[str](), Counter[str]()
+        self.counts = Counter[str]()
+        self.errors = Counter[str]()
         self.problems: list[str] = []
-        self._hosts, self._draw, self._numbers = hosts, random.Random(seed), itertools.count(1)
+
+        self._hosts = hosts
+        self._draw = random.Random(seed)
+        self._numbers = itertools.count(1)
         self._known = defaultdict[str, int](lambda: -1)
         self._deleted: set[bytes] = set()
-        self._lock, self._stopping = threading.Lock(), threading.Event()
+        self._lock = threading.Lock()
+        self._stopping = threading.Event()
+
         with (hosts.directory / "worker.log").open("ab") as log:
             command = [*KAFKALITE, "tasks", "run", f"{__name__}:app", "--concurrency", "4"]
             self.worker = subprocess.Popen(command, stdout=log, stderr=log)
+
         self._threads = [
             *(self._start(name, 0.1, partial(self._append, name)) for name in WRITERS),
             *(self._start(f"reader {number}", 0.1, self._look_up) for number in (1, 2)),
@@ -119,7 +126,8 @@ class Application:
         return key, offset
 
     def _append(self, writer: str, store: kafkalite.Store) -> None:
-        (key, previous), name = self._look_up(store), f"{writer}-{next(self._numbers)}"
+        key, previous = self._look_up(store)
+        name = f"{writer}-{next(self._numbers)}"
         self.history.appends[name] = "unknown"
         try:
             offset = events_of(store).append([name, previous], key=key, expected_key_offset=previous).offset

@@ -75,16 +75,19 @@ def main(size: int) -> Iterator[str]:
         for _ in range(size // MB):
             store.topic("old").append_many([os.urandom(RECORD_BYTES) for _ in range(MB // RECORD_BYTES)])
         old = checksums(store, "old")
+
     hosts.start()
     leader, status = hosts.leader_and_status()
     follower = max(set(NAMES) - {leader})
     epoch = status["epoch"]
+
     with ThreadPoolExecutor() as pool:
         appending = pool.submit(append_until, stopping)
         try:
             hosts.kill(follower, with_etcd=False)
             shutil.rmtree(hosts.store(follower))
             wait_until(lambda: follower not in hosts.statuses()[leader]["in_sync"], "the follower's removal")
+
             network.set_rate(size * 8 // MB // COPY_S, follower)
             start = network.received_bytes(follower)
             began = time.monotonic()
@@ -95,9 +98,11 @@ def main(size: int) -> Iterator[str]:
             seconds = time.monotonic() - began
         finally:
             stopping.set()
+
     live = appending.result()
     elections = hosts.leader_and_status()[1]["epoch"] - epoch
     hosts.stop_in_sync()
+
     appended = len(live) * APPEND_BYTES
     limit = (size + appended) * OVERHEAD + len(BREAKS) * (segment_bytes + BUFFER_BYTES)
     print(
@@ -105,6 +110,7 @@ def main(size: int) -> Iterator[str]:
         f"limit is {limit / MB:.0f} MB, with {appended / MB:.0f} MB of appends and {len(BREAKS)} breaks in segments "
         f"of {segment_bytes >> 20} MiB; elections: {elections}"
     )
+
     if not size < sent <= limit:
         yield "the copy did not resume" if sent > limit else "the counter has missed bytes"
     if elections:

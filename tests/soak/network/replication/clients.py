@@ -50,6 +50,7 @@ class Clients:
         self.errors = Counter[str]()
         """Errors that an application has to expect, and handles."""
         self.failures: list[str] = []
+
         self.copy = hosts.directory / "copy.klite"
         config = hosts.directory / "client.properties"
         config.write_text("".join(f"{name}={value}\n" for name, value in LOGIN.items()))
@@ -57,7 +58,9 @@ class Clients:
             "mirror": ["mirror", URL, str(self.copy), "-t", "log", "-t", "tx", "--from-config", str(config)],
             "sql": ["sql", str(self.copy), QUERY],
         }
-        self._stop_writing, self._stop_reading = threading.Event(), threading.Event()
+
+        self._stop_writing = threading.Event()
+        self._stop_reading = threading.Event()
         self._writers = [self._thread(self._produce), self._thread(self._transact)]
         self._writers += [self._thread(self._process, name) for name in ("first", "second")]
         self._readers = [self._thread(self._consume)]
@@ -141,6 +144,7 @@ class Clients:
                     producer.produce("tx", value_of(number * RECORDS_PER_TRANSACTION + part), partition=part % 2)
                 producer.produce("table", value_of(number), key=b"%d" % (number % KEYS))
                 producer.flush(30)
+
                 if draw.random() < 1 / 3:
                     producer.abort_transaction(30)
                 else:

@@ -43,13 +43,16 @@ def check_events(history: History, events: Sequence[Event]) -> Iterator[str]:
             yield f"repeated: event {name} is stored {count} times"
         if history.appends.get(name, "conflict") == "conflict":
             yield f"refused: event {name} is stored"
+
     for name, offset in history.appends.items():
         if isinstance(offset, int) and stored.get(name) != offset:
             yield f"lost: event {name} was acknowledged at offset {offset}, and is at {stored.get(name)}"
+
     for event in events:
         if event.previous != last.get(event.key, -1):
             yield f"not serial: {event} follows offset {last.get(event.key, -1)}"
         last[event.key] = event.offset
+
     committed = {None, *events}
     for lookup in history.lookups:
         if (-1 if lookup.found is None else lookup.found.offset) < lookup.known:

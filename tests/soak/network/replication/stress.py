@@ -70,6 +70,7 @@ def check_producers(final: Mapping[Partition, Log], clients: Clients) -> Iterato
     }
     if moved := [n for n, at in clients.acknowledged.items() if at[1] is not None and places.get(n) != at]:
         yield f"{len(moved)} records are not at the offset that was acknowledged, such as {moved[0]}"
+
     stored = {n // RECORDS_PER_TRANSACTION for partition in (0, 1) for n in numbers(final["tx", partition])}
     committed = [n for n, how in clients.outcomes.items() if how == "committed" or (how == "unknown" and n in stored)]
     for partition in (0, 1):
@@ -82,6 +83,7 @@ def check_producers(final: Mapping[Partition, Log], clients: Clients) -> Iterato
         ]
         yield from compare(f"transactions {partition}", numbers(final["tx", partition]), parts)
         yield from compare(f"processors {partition}", out, log[: max(1, len(out))])
+
     if {n % KEYS: n for n in numbers(final["table", 0])} != {n % KEYS: n for n in committed}:
         yield "the compacted topic does not have the last committed value of each key"
     if not set(numbers(clients.assigned["table", 0])) <= set(committed):
@@ -131,11 +133,13 @@ def main(seconds: int, seed: int) -> bool:
     draw = random.Random(seed)
     faults = Counter[str]()
     due = list[str]()
+
     create_store(hosts)
     hosts.start()
     hosts.leader()
     clients = Clients(hosts, seed)
     report("start", hosts, clients)
+
     began = time.monotonic()
     while (elapsed := time.monotonic() - began) < seconds:
         time.sleep(2)
@@ -147,11 +151,13 @@ def main(seconds: int, seed: int) -> bool:
         Fault(hosts, draw, leader).inject(kind)
         faults[kind] += 1
         hosts.leader()
+
     clients.stop_writing()
     wait_for_consumer(hosts, clients)
     clients.stop_reading()
     report("end", hosts, clients)
     hosts.kill(NAMES)
+
     problems = [*clients.failures[:10], *check(hosts, clients)]
     print(f"faults injected: {faults.total()}; errors that clients handled: {dict(clients.errors)}")
     print(*problems or ["no problems"], sep="\n")

@@ -175,7 +175,8 @@ def test_a_rolling_upgrade_and_downgrade(tmp_path: Path, previous: Path) -> None
     """The upgrade restarts the followers first, and the downgrade the leader, so each release leads the other."""
     with loaded(tmp_path, previous) as (hosts, load):
         for what, source in (("upgrade", ROOT), ("downgrade", previous)):
-            hosts.source, leader = source, hosts.leader()
+            leader = hosts.leader()
+            hosts.source = source
             for name in sorted(NAMES, key=lambda name: (name == leader) == (source == ROOT)):
                 role = "leader" if name == hosts.leader() else "follower"
                 assert hosts.wait(name, terminate=True) == 0
@@ -203,9 +204,11 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
             left.discard(name)
             replace(hosts, name, f"127.0.0.{number}", is_dead=is_dead)
             load.step(f"replacement of the {'dead' if is_dead else 'live'} {'leader' if is_leader else 'follower'}")
+
             if number == 2:
                 stale = min(left)
-                assert hosts.wait(stale, terminate=True) == 0
+                exit_code = hosts.wait(stale, terminate=True)
+                assert exit_code == 0
                 current = hosts.peers
                 hosts.peers = first
                 secret = hosts.secret
@@ -215,9 +218,11 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
                 hosts.secret = secret
                 hosts.leader()
                 load.step("restart with the first --peers and secret")
+
         for number, name in enumerate(sorted(left), 6):
             replace(hosts, name, f"127.0.0.{number}", is_dead=False)
             load.step("replacement of the last of the first hosts")
+
         assert hosts.secret is not None
         members = list(parse_peers(hosts.peers, Secret(hosts.secret)).values())
         with contextlib.closing(own_etcd(members)) as etcd:
@@ -225,6 +230,7 @@ def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
         assert {member["name"]: member["peerURLs"] for member in listed} == {
             member.name: [member.etcd_peer] for member in members
         }
+
         for member in members:
             admin = AdminClient({"bootstrap.servers": member.bootstrap, **load.tls})
             brokers = {
@@ -239,10 +245,12 @@ def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
     old_peers = hosts.peers
     old_secret = hosts.secret
     time.sleep(METADATA_MAX_AGE)  # until the clients know the host that came before
+
     if is_dead:
         hosts.kill(name)
         for pid, _ in disk.processes_with(directory / f"{name}-etcd" / "etcd.log"):
             os.kill(pid, signal.Signals["SIGKILL"])
+
     hosts.peers = old_peers.replace(parse_peers(old_peers)[name].bootstrap, f"{address}:{reserve_host_ports()}")
     hosts.secret = directory / f"{address}.pem"
     cluster(hosts, "secret", hosts.secret, "--from", old_secret)
@@ -250,11 +258,14 @@ def replace(hosts: Replicas, name: str, address: str, *, is_dead: bool) -> None:
     if not is_dead:
         assert hosts.wait(name) != 0
         assert f"host {name} was replaced" in (directory / f"{name}.log").read_text()
+
     old = f"before-{address}"
     for suffix in ("", "-etcd"):
         shutil.move(directory / f"{name}{suffix}", directory / f"{old}{suffix}")
     hosts.start()
     hosts.leader()
+
+    # The old host comes back with its old store, peers and secret.
     new_secret = hosts.secret
     hosts.secret = old_secret
     returned = hosts.spawn(name, old, old_peers)

@@ -39,7 +39,9 @@ class Register:
         self.sent = self.known = 0
         self.counts = Counter[str]()
         self.problems: list[str] = []
-        self._url, self._lock, self._stopping = url, threading.Lock(), threading.Event()
+        self._url = url
+        self._lock = threading.Lock()
+        self._stopping = threading.Event()
         with kafkalite.connect(url) as store:
             store.topic("t", key=str, value=int, key_index=True).append(0, key=KEY)
         steps = (self.append, self.get, self.get, self.get_in_transaction, self.read_key)
@@ -105,6 +107,7 @@ def stall(hosts: Replicas, kind: str, draw: random.Random, register: Register) -
         idle = stack.enter_context(kafkalite.connect(hosts.url))  # it will not know that its leader was replaced
         late = threading.Thread(target=register.call, args=(register.get, idle, idle.topic("t", key=str, value=int)))
         stack.callback(lambda: late.ident and late.join())
+
         for part in ("bucket", "disk"):
             if part in kind:
                 (flag := hosts.directory / f"{victim}.{part}").touch()
@@ -114,6 +117,7 @@ def stall(hosts: Replicas, kind: str, draw: random.Random, register: Register) -
         if "paused" in kind or kind == "bucket and leader":
             hosts.signal(victim, signal.SIGSTOP)
             stack.callback(hosts.signal, victim, signal.SIGCONT)
+
         if kind != "bucket":
             others = [member for name, member in hosts.members().items() if name != victim]
             until(
@@ -124,6 +128,7 @@ def stall(hosts: Replicas, kind: str, draw: random.Random, register: Register) -
                 topic = store.topic("t", key=str, value=int)
                 for _ in range(2):  # the first number may have been stored before the stall
                     register.call(register.append, store, topic)
+
         late.start()
         time.sleep(draw.uniform(0.05, 0.4))
 
@@ -145,6 +150,7 @@ def test_lookups_are_linearizable(tmp_path: Path, seed: int, capfd: pytest.Captu
     stalls = Counter[str]()
     hosts = Replicas(tmp_path, "--backup", url, "--backup-interval", "200ms", "--log-level", "info")
     hosts.program = lambda name: [*PROGRAM, str(tmp_path / name)]
+
     try:
         hosts.start()
         hosts.leader()
@@ -154,11 +160,14 @@ def test_lookups_are_linearizable(tmp_path: Path, seed: int, capfd: pytest.Captu
             stalls[kind] += 1
         leader = hosts.leader()
         register.stop()
-        assert [hosts.wait(name, terminate=True) for name in sorted(NAMES, key=leader.__ne__)] == [0, 0, 0]
+        exit_codes = [hosts.wait(name, terminate=True) for name in sorted(NAMES, key=leader.__ne__)]
+        assert exit_codes == [0, 0, 0]
     finally:
         hosts.stop()
+
     with capfd.disabled():
         print(f"\nstalls injected: {stalls.total()} {dict(stalls)}; calls: {dict(register.counts)}")
+
     assert not register.problems
     stored = values(tmp_path / leader)
     assert stored == list(range(len(stored)))

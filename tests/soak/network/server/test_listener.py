@@ -50,6 +50,7 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
     with kafkalite.connect(path, durability="interval") as store:
         store.topic("orders")
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", str(port), "-c", "max.connections=2000"]
+
     with running(command, port, tmp_path / "server.log") as server, selectors.DefaultSelector() as selector:
         idle = [WireClient("127.0.0.1", port) for _ in range(IDLE)]
         for client in idle:
@@ -58,6 +59,7 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
         for connection in busy:
             selector.register(connection.client.socket, selectors.EVENT_READ, connection)
             connection.ask()
+
         memory = []
         for _ in range(SAMPLES):
             ends = time.monotonic() + LONG_SECONDS / SAMPLES
@@ -66,10 +68,13 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
                     key.data.answer()
                     key.data.ask()
             memory.append(server.memory_mb())
+
+        # The idle connections still work.
         for client in idle:
             client.call(API_VERSIONS, ApiVersionsRequest(), 0)
         for client in [*idle, *(connection.client for connection in busy)]:
             client.socket.close()
+
     answers = [connection.answers for connection in busy]
     print(f"{sum(answers)} answers, {min(answers)} to {max(answers)} for each client; MB: {memory}")
     assert min(answers) > 0.5 * max(answers)

@@ -25,6 +25,7 @@ def random_step(store: kafkalite.Store, draw: random.Random) -> None:
     topics = [name for name in store.topics() if name != "compacted"]
     name = f"t{draw.randrange(6)}"
     group = f"group-{draw.randrange(4)}"
+
     match draw.choice(STEPS):
         case "append":
             store.topic(name).append(bytes(draw.choice((10, 1000, 6000))), timestamp_ms=draw.randrange(10**6))

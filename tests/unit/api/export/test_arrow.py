@@ -57,22 +57,27 @@ def test_fields_of_json_become_columns(store: kafkalite.Store) -> None:
     topic.append({"id": 1, "price": 2, "tea": True, "note": None}, key=b"alice", headers={"a": b"1"}, timestamp_ms=1500)
     topic.append({"id": 2, "price": 2.5, "item": {"name": "pot"}, "mixed": 1, "_key": 7, "ID": 9, "big": 2**64})
     topic.append({"id": 3, "price": None, "mixed": "one", "": 1})
+
     table = topic.to_arrow().read_all()
+
     assert table.schema.names == ["id_1", "price", "tea", "note", "item", "mixed", "_key_1", "ID", "big", "_1", *OWN]
     assert [str(table.schema.field(name).type) for name in ("id_1", "price", "tea", "item", "note")] == [
         "int64", "double", "bool", "extension<arrow.json>", "extension<arrow.json>",
     ]  # fmt: skip
+
     first, second, third = table.to_pylist()
     assert [first[name] for name in ("id_1", "price", "tea", "note", "item")] == [1, 2.0, True, None, None]
     assert [first[name] for name in OWN] == [
         "alice", 0, 0, dt.datetime(1970, 1, 1, 0, 0, 1, 500_000, dt.UTC), [("a", "1")], None,
     ]  # fmt: skip
+
     assert second["item"] == '{"name":"pot"}'
     assert second["mixed"] == "1"
     assert second["big"] == 2**64
     assert second["id_1"] == 2
     assert second["ID"] == 9
     assert second["_key_1"] == 7
+
     assert third["_1"] == 1
     assert third["mixed"] == "one"
 

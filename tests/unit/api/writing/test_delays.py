@@ -96,7 +96,7 @@ def test_a_record_is_either_canceled_or_delivered(
         outcomes = {first: operations[first](), second: started[0].result()}
     is_canceled = first == "cancellation"
     assert outcomes["cancellation"] == is_canceled
-    assert len(list(topic.read())) == (not is_canceled)
+    assert len(list(topic.read())) == (0 if is_canceled else 1)
     assert rows(store) == 0
 
 
@@ -204,6 +204,29 @@ def test_retries_end_with_their_group_or_their_records(store: Store, manual_cloc
     assert rows(store) == 0
 
 
+def maintain_closed_store(path: Path, action: str, *, partitions: int) -> None:
+    if action == "rebuild":
+        Path(f"{path}-index").unlink()
+    elif action == "repartition":
+        kafkalite.repartition(path, "keyed", partitions)
+    elif action == "vacuum":
+        vacuum(path)
+    elif action == "repair":
+        kafkalite.repair(path)
+
+
+def assert_delivered_when_due(store: Store, due: dict[int, int], now_ms: int) -> None:
+    """The due records of the topic "keyed" are in their keys' partitions, and the others are still scheduled."""
+    keyed = store.topic("keyed", key=int, value=int)
+    assert sorted(record.value for record in keyed.read()) == [value for value in due if due[value] <= now_ms]
+
+    waiting = {value: time_ms for value, time_ms in due.items() if time_ms > now_ms}
+    assert {record.value: record.deliver_at_ms for record in keyed.scheduled()} == waiting
+
+    partitions = KeyPartitions(keyed.partition_count)
+    assert all(record.partition == partitions[record.key or b""] for record in store.topic("keyed").read())
+
+
 @pytest.mark.slow
 def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clock: ManualClock, seed: int) -> None:
     """Compared with a model: each record is canceled or in its topic from its due time on; jobs retry on time."""
@@ -214,52 +237,53 @@ def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clo
     retry_at: dict[int, int] = {}
     deliveries: Counter[int] = Counter()
     store = kafkalite.connect(path, durability="none", segment_bytes=1 << 19)
+
     for turn, action in enumerate(["compact", "rebuild", "backup", "repartition", "vacuum", "repair"] * 3):
         keyed = store.topic("keyed", key=int, value=int)
         jobs = store.topic("jobs", value=int)
         for number in range(10 * turn, 10 * turn + 10):
             sent = keyed.append(number, key=number, delay=draw.randint(1, 60))
-            due[number], ids[number] = sent.timestamp_ms, str(sent.schedule_id)
+            due[number] = sent.timestamp_ms
+            ids[number] = str(sent.schedule_id)
         jobs.append(turn)
         retry_at[turn] = 0
         store.topic("junk", retention_bytes=1).append(bytes(300_000))
+
         if action == "compact":
             store.compact()
         else:
-            path = store.backup(tmp_path / f"{turn}.klite").path if action == "backup" else path
+            if action == "backup":
+                path = store.backup(tmp_path / f"{turn}.klite").path
             store.close()
-            if action == "rebuild":
-                Path(f"{path}-index").unlink()
-            elif action == "repartition":
-                kafkalite.repartition(path, "keyed", 2 + turn % 4)
-            elif action == "vacuum":
-                vacuum(path)
-            elif action == "repair":
-                kafkalite.repair(path)
+            maintain_closed_store(path, action, partitions=2 + turn % 4)
             store = kafkalite.connect(path)
         manual_clock.advance(draw.randint(1, 15))
+
+        # Only a record that is still waiting can be canceled.
         keyed = store.topic("keyed", key=int, value=int)
         now_ms = clock.now_ms()
         for number in draw.sample(list(ids)[-30:], 4):
             is_waiting = due.get(number, 0) > now_ms
-            assert keyed.cancel(ids[number]) == is_waiting
+            is_canceled = keyed.cancel(ids[number])
+            assert is_canceled == is_waiting
             if is_waiting:
                 del due[number]
-        assert sorted(record.value for record in keyed.read()) == [value for value in due if due[value] <= now_ms]
-        assert {record.value: record.deliver_at_ms for record in keyed.scheduled()} == {
-            value: time_ms for value, time_ms in due.items() if time_ms > now_ms
-        }
-        partitions = KeyPartitions(keyed.partition_count)
-        assert all(record.partition == partitions[record.key or b""] for record in store.topic("keyed").read())
+
+        assert_delivered_when_due(store, due, now_ms)
+
+        # Exactly the jobs whose retry is due are delivered.
         expected = {value for value, time_ms in retry_at.items() if time_ms <= now_ms}
         with store.share_group("g", store.topic("jobs", value=int), max_delivery_count=100) as group:
             for job in group.records(until="end", timeout=0):
                 expected.remove(job.value)
                 deliveries[job.value] += 1
                 assert job.delivery_count == deliveries[job.value]
-                group.release(job, delay := draw.randint(1, 40))
+                delay = draw.randint(1, 40)
+                group.release(job, delay)
                 retry_at[job.value] = now_ms + 1000 * delay
         assert expected == set()
+
         assert store.check().ok
+
     assert engine_of(store).read(Snapshot.log_start_offset, DELAYED_LOG) > 0, "the cleaner has rewritten the log"
     store.close()

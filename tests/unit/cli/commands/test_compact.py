@@ -51,4 +51,4 @@ def test_purge_erases_removed_records(tmp_path: Path) -> None:
     assert run(path).exit_code == 0
     assert b"erase me" in path.read_bytes()
     assert run(path, "--purge").exit_code == 0
-    assert (b"erase me" in path.read_bytes()) is False
+    assert b"erase me" not in path.read_bytes()

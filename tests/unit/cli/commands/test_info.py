@@ -17,8 +17,10 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
         store.topic("a", partitions=3).append_many([b"x"] * 10)
         store.topic("b")
         size = sum(partition.size_bytes or 0 for partition in store.admin.partition_stats("a"))
+
     result = run("info", layout_path, "--json")
     info = json.loads(result.stdout)
+
     assert info["store"] == str(layout_path)
     assert info["state"] == "sealed"
     assert info["layout"] == ("single file" if layout_path.suffix else "directory")
@@ -31,6 +33,7 @@ def test_info_describes_both_layouts(run: Run, layout_path: Path) -> None:
     assert info["positions"]["unflushed"] is False
     assert info["positions"]["tail"] == info["positions"]["durable"]
     assert info["disk_bytes"]["topics"] == size
+
     shown = run("info", layout_path).stdout
     holders = "no other process" if disk.LISTS_PROCESSES else "unknown on this system"
     for expected in ("2 topics, 4 partitions, 10 records", "closed cleanly", "1 segment, era 0", holders):

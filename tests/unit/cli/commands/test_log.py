@@ -62,7 +62,7 @@ def test_dump_stops_after_a_count_of_frames(run: Run, orders: Path) -> None:
 
 
 def with_segments(path: Path) -> None:
-    """A store whose journal goes on in a second and third segment, closed."""
+    """A store whose journal continues in a second and third segment, closed."""
     with kafkalite.connect(path, segment_bytes=512 * 1024) as store:
         topic = store.topic("t")
         for number in range(24):

@@ -22,11 +22,11 @@ def shop(path: Path) -> Path:
 
 def test_a_declaration_creates_the_store_and_prints_a_sentence(run: Run, path: Path) -> None:
     assert run("sql", path, LARGE).exit_code == 1
-    assert path.exists() is False
+    assert not path.exists()
     result = run("sql", path, input="-- first\ncreate stream orders (id BIGINT);")
     assert result.exit_code == 0
     assert result.stdout.count("\n") == 1
-    assert path.exists() is True
+    assert path.exists()
     assert "orders" in result.stdout
 
 

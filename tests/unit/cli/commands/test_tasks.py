@@ -45,7 +45,7 @@ def test_list_and_show(run: Run, path: Path, ids: dict[str, str]) -> None:
     shown = run("tasks", "show", path, ids["bad"]).stdout
     assert "in throw" in shown
     assert '{"it":"bad"}' in shown
-    assert ("\x1b" in shown) is False
+    assert "\x1b" not in shown
     assert json.loads(run("tasks", "show", path, ids["good"], "--json").stdout)["return_value"] == "true"
     assert "there is no task 'a'" in run("tasks", "show", path, "a").stderr
 

@@ -170,23 +170,32 @@ def test_a_large_store_shows_offsets_and_says_so(run: Run, orders: Path, monkeyp
 
 def test_scheduled_records_are_produced_listed_and_consumed(run: Run, orders: Path, manual_clock: ManualClock) -> None:
     run("topic", "create", orders, "mails")
-    assert run("produce", orders, "mails", "--delay", "5m", "-k", "k", input="one\ntwo \x1b\n").exit_code == 0
-    assert run("produce", orders, "mails", "--delay", "soon", input="three\n").exit_code == 2
+
+    scheduled = run("produce", orders, "mails", "--delay", "5m", "-k", "k", input="one\ntwo \x1b\n")
+    assert scheduled.exit_code == 0
+    bad_delay = run("produce", orders, "mails", "--delay", "soon", input="three\n")
+    assert bad_delay.exit_code == 2
+
     assert run("topic", "scheduled", orders, "mails", "--count").stdout == "2\n"
     listed = run("topic", "scheduled", orders, "mails")
     assert [line.split("  ")[-1] for line in listed.stdout.splitlines()] == ["VALUE", "one", "two \ufffd"]
     assert "the first 1 of 2" in run("topic", "scheduled", orders, "mails", "-n", 1).stderr
+
     due_ms = clock.now_ms() + 300_000
     assert json.loads(run("topic", "scheduled", orders, "mails", "-n", 1, "--json").stdout) == {
         "topic": "mails", "partition": 0, "deliver_at_ms": due_ms, "timestamp_ms": due_ms, "key": "k", "value": "one",
         "headers": [], "schedule_id": listed.stdout.splitlines()[1].split()[0],
     }  # fmt: skip
+
     schedule_id = run("produce", orders, "mails", "--delay", "5m", input="canceled\n").stderr.split()[-1]
-    assert run("topic", "cancel", orders, "mails", schedule_id).stdout == f"{schedule_id}: canceled\n"
+    canceled = run("topic", "cancel", orders, "mails", schedule_id)
+    assert canceled.stdout == f"{schedule_id}: canceled\n"
     for refused, reason in (schedule_id, "is not scheduled"), ("7", "is not valid"):
         result = run("topic", "cancel", orders, "mails", refused)
         assert result.exit_code == 1
         assert reason in result.stderr
+
+    # The records become visible only when they are due.
     assert run("consume", orders, "mails").stdout == ""
     manual_clock.advance(300)
     assert run("consume", orders, "mails").stdout == "one\ntwo \x1b\n"

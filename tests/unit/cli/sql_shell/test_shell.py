@@ -88,7 +88,7 @@ def test_the_shell_works_without_a_history_file(type_in: Type, tmp_path: Path) -
     shown = type_in("SELECT 6 * 7;\r.quit\rSELECT 'too late';\r")
     assert "history will not be saved" in shown
     assert "42" in shown
-    assert ("too late" in shown) is False
+    assert "too late" not in shown
 
 
 @pytest.mark.slow

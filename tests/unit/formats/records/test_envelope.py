@@ -46,7 +46,9 @@ def test_field_layout_matches_kafka() -> None:
         producer_epoch=0x44,
         base_sequence=0x55,
     )
+
     raw = whole(sealed, 0x66, 0x77)
+
     assert raw.hex(" ", -4)[: 3 * 8] == "00000000 00000066 000000"
     assert raw[8:12] == (49 + 7).to_bytes(4, "big")
     assert raw[12:16] == b"\0\0\0\x77"

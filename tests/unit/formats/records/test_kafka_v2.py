@@ -55,7 +55,9 @@ def test_the_bytes_are_those_of_another_implementation() -> None:
         producer_epoch=2,
         base_sequence=11,
     )
+
     assert (sealed.prefix(0, 0) + sealed.fields + sealed.payload).hex() == FOREIGN.hex()
+
     envelope = verify(FOREIGN)
     columns = kafka_v2.decode(envelope, FOREIGN[HEADER_SIZE:])
     assert columns.values == [b"a", b"bb", b"c" * 100, None]
@@ -155,8 +157,11 @@ def test_a_client_may_send_what_can_be_decoded(seed: int) -> None:
         [rng.choice([0, -1, 100, 10_000, -(2**40)]) for _ in range(200)],
         [rng.choice([(), (), (("name", b"value"), ("null", None))]) for _ in range(200)],
     )
+
     assert kafka_v2.check(from_client(records, 200)).have_keys, "all have a key"
     assert not kafka_v2.check(from_client(kafka_v2.pack([b"a", b"b"], [b"k", None]), 2)).have_keys
+
+    # Change one byte at a time: every batch that passes the check must be decodable.
     refused = 0
     few = kafka_v2.pack([b"a", None, b"c" * 70], [b"k", b"", b"k" * 70], None, [(("h", b"1"),), (), ()])
     for _ in range(2000):

@@ -152,6 +152,7 @@ def test_accepted_equal_keys_have_the_same_bytes():
     ]:
         serde = resolve_key(spec)
         assert len({*serde.serialize_many(accepted), *map(serde.serialize, accepted)}) == 1
+
         for key in refused:
             assert key == accepted[0]
             with pytest.raises(SerializationError, match="equal keys must have equal bytes"):

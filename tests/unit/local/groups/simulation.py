@@ -330,7 +330,9 @@ class World:
             if name not in self.group.members:
                 continue
             if client.in_hand - self.group.members[name].owned:
-                problems.append(f"{name} has {client.in_hand - self.group.members[name].owned} in hand unowned")
+                problems.append(
+                    f"{name} has {client.in_hand - self.group.members[name].owned} in flight without owning them"
+                )
             problems += [
                 f"{log_id} is in the hands of {name} and {holders[log_id]}"
                 for log_id in client.in_hand & holders.keys()

@@ -146,8 +146,9 @@ def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) ->
         assert queue.lag == 2
         assert [member.partitions for member in queue.members] == [(ZERO, ONE)]
     assert progress(store) == [(1, 0, 1), (0, 0, 1)]
-    assert describe_group(engine_of(store), "g").state == "Empty"
-    assert describe_group(engine_of(store), "g").members == ()
+    left = describe_group(engine_of(store), "g")
+    assert left.state == "Empty"
+    assert left.members == ()
 
 
 def test_member_of_a_share_group_whose_process_died_does_not_count(store: kafkalite.Store) -> None:

@@ -32,24 +32,32 @@ def test_only_abandoned_groups_expire(open_store: Open, tmp_path: Path, manual_c
     statement = "sql-target-0123456789ab"
     for name in ("abandoned", "returns", "stays"):
         with store.consumer_group(name, topic) as group:
-            assert len(list(group.records(until="end"))) == 1
+            consumed = list(group.records(until="end"))
+            assert len(consumed) == 1
     for name in ("commits", statement):
         store.admin.alter_offsets(name, {FIRST: 0})
     with store.share_group("queue", topic) as queue:
         queue.poll(timeout=0)
     kept = {statement, "queue"}
+
     with store.consumer_group("stays", topic) as member:
         member.poll(timeout=0)
         manual_clock.jump(6 * DAY)
         store.admin.alter_offsets("commits", {FIRST: 1})
         with store.consumer_group("returns", topic) as group:
-            assert not group.poll(timeout=0)  # so it commits nothing
+            polled = group.poll(timeout=0)
+            assert not polled  # so it commits nothing
         assert left(store) == kept | {"abandoned", "returns", "stays", "commits"}
+
         manual_clock.jump(2 * DAY)
         assert left(store) == kept | {"returns", "stays", "commits"}
+
         manual_clock.jump(6 * DAY)
         assert left(store) == kept | {"stays"}
+
+    # The retention of "stays" counts from when its member left.
     manual_clock.jump(6 * DAY)
     assert left(store) == kept | {"stays"}
+
     manual_clock.jump(2 * DAY)
     assert left(store) == kept

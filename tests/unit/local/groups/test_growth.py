@@ -156,19 +156,23 @@ def test_a_transaction_writes_to_and_reads_from_new_partitions(store: Store) -> 
     origin = filled(store, 1)
     target = store.topic("target")
     keys = [b"%d" % number for number in range(20)]
+
     with store.producer() as producer, store.consumer_group("g", origin, enable_auto_commit=False) as group:
         with producer.transaction(group) as tx:
             for record in group.records(until="end"):
                 tx.send(target, record.value)
+
         origin.alter(partitions=3)
         target.alter(partitions=5)
         until(lambda: group.poll(timeout=0.01) == [] and len(group.assignment) == 3, "the new ones come")
+
         origin.append_many(keys, partition=2)
         with producer.transaction(group) as tx:
             for record in group.records(until=None, max_records=20, timeout=PATIENCE_S):
                 tx.send(target, record.value, key=record.value)
             tx.send_many("target", keys, keys=keys)
             tx.send(target, b"last", partition=4)
+
     assert next_offset(store, at=THIRD) == 20
     placed = [record for record in target.read() if record.key is not None]
     assert len(placed) == 40

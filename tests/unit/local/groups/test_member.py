@@ -297,7 +297,7 @@ def test_a_removed_member_may_not_commit_and_iterating_joins_again(store: Store,
         member.remove()
         with pytest.raises(FencedMemberError, match="no longer a member"):
             group.commit()
-        until(lambda: next(records).offset == 2, "it joins again, and begins behind what it had confirmed")
+        until(lambda: next(records).offset == 2, "it joins again, and begins after what it had confirmed")
         assert calls.seen == [("assigned", [FIRST]), ("lost", [FIRST]), ("assigned", [FIRST])]
         assert membership(group) is not member
         group.commit()
@@ -648,7 +648,7 @@ def test_a_removed_member_logs_why_its_records_come_again(
 
 
 def test_late_step_does_not_discard_progress_in_a_returned_partition(store: Store) -> None:
-    """A thread may stand still between its commit and what it does behind it."""
+    """A thread may stall between its commit and what it does after it."""
     topic = filled(store, 5, partitions=2)
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
         with patch.object(StepResult, "deactivate_files", autospec=True) as late, store.consumer_group("g", topic):

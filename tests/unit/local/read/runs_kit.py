@@ -32,9 +32,11 @@ def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]
     aborted = set[int]()
     end = 0
     wire = Wire(engine, native.encode, 7)
+
     for _ in range(150):
         if chance.random() < 0.1:
             other.append(bytes(chance.choice((10, 40_000))))
+
         if chance.random() < 0.05:
             wire.send(b"in a transaction")
             wire.end(outcome := chance.choice((control.COMMIT, control.ABORT)))
@@ -44,6 +46,7 @@ def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]
                 aborted.add(end)
             end += 2
             continue
+
         count = chance.choice((1, 1, 1, 3, 12))
         deltas = sorted(chance.sample(range(count + 2), count)) if chance.random() < 0.1 else list(range(count))
         attributes = chance.choice((0,) * 20 + (LOG_APPEND_TIME, NO_TIMESTAMPS, NO_TIMESTAMPS))
@@ -51,6 +54,7 @@ def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]
         keys = [chance.choice((None, b"", b"key")) for _ in deltas]
         values = [chance.choice((None, b"", b"%d" % (end + delta), b"%d" % end * 100)) for delta in deltas]
         headers: list[Any] = [chance.choice(((), (), (("h", None), ("i", b"1")))) for _ in deltas]
+
         sealed = (v2_batches.encode if chance.random() < 0.1 else native.encode)(
             values,
             keys=None if keys == [None] * count else keys,
@@ -62,6 +66,7 @@ def mixed_log(store: Store, chance: random.Random) -> tuple[list[Row], set[int]]
             attributes=attributes,
         )
         put(engine, sealed)
+
         stamps = [max(stamps)] * count if attributes == LOG_APPEND_TIME else stamps
         model += zip([end + delta for delta in deltas], stamps, keys, values, headers, strict=True)
         end += deltas[-1] + 1

@@ -110,12 +110,14 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
         expected = {
             (partition, offset) for partition, first in starts.items() for offset in range(first, ends[partition])
         }
+
         positions = [(record.partition, record.offset) for record in topic.read(start=start, until=until)]
         assert set(positions) == expected, (start, until)
         assert len(positions) == len(expected)
         assert [
             (batch.partition, offset) for batch in topic.batches(start=start, until=until) for offset in batch.offsets
         ] == positions
+
         for partition in range(4):
             mine = [offset for number, offset in positions if number == partition]
             assert mine == sorted(mine)
@@ -268,17 +270,21 @@ def test_a_batch_is_a_sequence_of_records_and_their_parts_as_columns(store: Stor
     topic.append_many(
         [7, 8, 9], partition=1, keys=["a", None, "c"], timestamps_ms=[3, 1, 2], headers=[(), [("h", None)], ()]
     )
+
     batch = list(topic.batches(1))[1]
+
     assert isinstance(batch, RecordBatch)
     assert batch.topic == "t"
     assert batch.partition == 1
     assert batch.timestamp_type == "create"
     assert batch.leader_epoch == 0
+
     assert list(batch.offsets) == [2, 3, 4]
     assert list(batch.timestamps_ms) == [3, 1, 2]
     assert list(batch.keys) == ["a", None, "c"]
     assert list(batch.values) == [7, 8, 9]
     assert list(batch.headers) == [(), (("h", None),), ()]
+
     assert len(batch) == 3
     assert list(batch) == [batch[0], batch[1], batch[2]] == batch[:]
     assert batch[-1] == ("t", 1, 4, 2, "c", 9, ())
@@ -386,8 +392,11 @@ def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
     )
     raw.append(b"alone", partition=1)
     topic.append(5, partition=1)
+
     records = topic.read()
-    assert next(records).value == 0
+    first = next(records)
+    assert first.value == 0
+
     for offset, value in ((1, b"bad"), (2, eight), (3, None), (4, b"alone")):
         with pytest.raises(DeserializationError) as caught:
             next(records)
@@ -396,8 +405,12 @@ def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
         assert caught.value.record.value == value
         assert f"topic 't', partition 1, offset {offset}:" in str(caught.value)
         assert isinstance(caught.value, ValueError)
-    assert next(records).value == 5
-    assert list(records) == []
+
+    last = next(records)
+    rest = list(records)
+    assert last.value == 5
+    assert rest == []
+
     records = topic.read(start={1: 1})
     with pytest.raises(DeserializationError) as caught:
         next(records)

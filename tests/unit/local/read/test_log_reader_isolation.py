@@ -148,7 +148,7 @@ def test_a_look_ahead_over_many_batches_reads_each_once(
     view = batch_reads.read
     monkeypatch.setattr(batch_reads, "read", lambda *place: (reads.append(place), view(*place))[1])
     assert seen(engine, topic) == [b"%d" % number for number in range(60) if number % 5 % 2 == 0]
-    assert len(reads) == 2 * 65 - 1, "the look ahead begins behind the first batch"
+    assert len(reads) == 2 * 65 - 1, "the look ahead begins after the first batch"
 
 
 @pytest.mark.parametrize("is_known", [False, True])
@@ -181,6 +181,7 @@ def test_topics_and_groups_see_what_is_committed(tmp_path: Path, encode: Encode)
         topic = store.topic("t")
         engine = engine_of(store)
         producer = Wire(engine, encode, 5)
+
         producer.send(b"aborted")
         producer.end(control.ABORT)
         topic.append(b"plain")
@@ -188,14 +189,18 @@ def test_topics_and_groups_see_what_is_committed(tmp_path: Path, encode: Encode)
         producer.end(control.COMMIT)
         producer.send(b"open")
         topic.append(b"behind")
+
+        # The open transaction holds back the plain record after it, too.
         assert [record.value for record in topic.read()] == [b"plain", b"committed"]
         with store.consumer_group("g", topic) as group:
             records: list[Any] = group.poll(timeout=0) + group.poll(timeout=0) + group.poll(timeout=0)
             assert [record.value for record in records] == [b"plain", b"committed"]
+
         producer.end(control.COMMIT)
         assert [record.value for record in topic.read()] == [b"plain", b"committed", b"open", b"behind"]
         with store.consumer_group("g", topic) as group:
-            assert [record.value for record in group.records(until="end")] == [b"open", b"behind"]
+            records = list(group.records(until="end"))
+            assert [record.value for record in records] == [b"open", b"behind"]
         assert store.check().ok
 
 

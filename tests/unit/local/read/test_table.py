@@ -49,12 +49,14 @@ def test_table_matches_a_dictionary_model(
     histories: Histories = {key: [] for key in keys}
     store = open_store(path)
     topic = store.topic("t", partitions=3, key_index=True)
+
     for turn in range(60):
         chosen = draw.choices(keys, k=draw.choice((1, 1, 5, 50)))
         values = [draw.choice((None, b"%d" % turn, b"x" * 50)) for _ in chosen]
         ranges = {number: iter(offsets) for number, offsets in topic.append_many(values, keys=chosen).items()}
         for key, value in zip(chosen, values, strict=True):
             histories[key].append((next(ranges[topic._encoder.partition_of(key)]), value))
+
         match turn:
             case 10 | 50:
                 assert_same(topic, histories)
@@ -71,8 +73,10 @@ def test_table_matches_a_dictionary_model(
                 assert_same(topic, histories)
             case _:
                 pass
+
     cleaner_of(engine_of(store)).clean()
     assert_same(topic, histories)
+
     store.delete_topic("t")
     cleaner_of(engine_of(store)).clean()
     assert_same(store.topic("t", partitions=3, key_index=True), {key: [] for key in keys})
@@ -97,7 +101,8 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
     def assert_unchanged() -> None:
         table = {key: value for key, value in expected.items() if value is not None}
         assert {record.key: record.value for record in topic.items()} == table
-        assert {key: latest.value for key in expected if key is not None and (latest := topic.get(key))} == table
+        latest = {key: topic.get(key) for key in expected if key is not None}
+        assert {key: record.value for key, record in latest.items() if record} == table
         assert store.check().ok
 
     for _ in range(3):

@@ -83,7 +83,8 @@ class World:
         partition = SharePartition(max_delivery_count=self.most, acquire_timeout_ms=self.timeout_ms)
         partition.restore(self.snapshot, self.locks)
         outputs = step(partition, event, self.now_ms)
-        self.snapshot, self.locks = partition.snapshot(), partition.locks()
+        self.snapshot = partition.snapshot()
+        self.locks = partition.locks()
         for hand in self.hands.values():
             for offset in [offset for offset, until_ms in hand.items() if until_ms <= self.now_ms]:
                 del hand[offset]
@@ -136,6 +137,7 @@ class World:
         owner = self.random.choice(list(self.hands))
         hand = self.hands[owner]
         accepted = [offset for offset in sorted(hand) if self.random.random() < 0.6]
+
         match self.random.randrange(12):
             case 0 | 1 | 2 | 3:
                 self.step(Acquire(owner, self.random.choice([1, 3, 50]), self.end, self.random.random() < 0.2))

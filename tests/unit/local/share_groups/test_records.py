@@ -50,6 +50,7 @@ def test_archived_record_goes_to_the_dead_letter_topic_with_its_reason(store: St
     topic.append(b"bad", key=b"k", partition=1, headers=[("h", b"v")], timestamp_ms=5)
     topic.append(b"poison", partition=0)
     topic.append(None, key=b"null", partition=0)
+
     with store.share_group("g", [topic], max_delivery_count=2, dead_letter="dead") as group:
         for record in group.records("end"):
             if record.value == b"poison":
@@ -58,6 +59,7 @@ def test_archived_record_goes_to_the_dead_letter_topic_with_its_reason(store: St
                 group.reject(record)
         assert group.archived_count == 3
         assert lag(group) == 0
+
     letters = {record.value: record for record in dead.read()}
     bad = letters[b"bad"]
     poison = letters[b"poison"]
@@ -69,6 +71,7 @@ def test_archived_record_goes_to_the_dead_letter_topic_with_its_reason(store: St
         "_dlq.errors.topic": b"jobs", "_dlq.errors.partition": b"1", "_dlq.errors.offset": b"0",
         "_dlq.errors.group": b"g", "_dlq.errors.delivery.count": b"1",
     }  # fmt: skip
+
     assert dict(poison.headers)["_dlq.errors.delivery.count"] == b"2"
     assert letters[None].key == b"null"
     assert len(letters) == 3
@@ -220,7 +223,7 @@ def test_poll_gives_what_is_before_an_undecodable_record_then_raises(store: Stor
         assert [record.value.number for record in group.poll()] == [0]
         with pytest.raises(DeserializationError) as caught:
             group.poll()
-        group.accept(caught.value.record)  # it is in hand, as any other
+        group.accept(caught.value.record)  # it is in flight, as any other
         assert [record.value.number for record in group.poll()] == [2]
         assert group.archived_count == 0
 

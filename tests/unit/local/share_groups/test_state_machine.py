@@ -57,6 +57,7 @@ class Script:
         partition = self.partition
         words = command.words
         options = command.options
+
         match command.name:
             case "partition":
                 self.partition = SharePartition(**{name: int(value) for name, value in options.items()})
@@ -85,6 +86,7 @@ class Script:
                 return self.reload(with_locks="locks" in words)
             case _:
                 return "\n".join(self.shown())
+
         outputs = step(partition, event, self.now_ms)
         return "\n".join([*map(self.said, outputs), *self.shown()])
 
@@ -188,12 +190,13 @@ def test_every_row_of_the_table_is_reached() -> None:
         event, now_ms = events.get(acknowledge_type, (Acknowledge("a", [Acknowledgement(1, 1, acknowledge_type)]), 5))
         if acknowledge_type is Trigger.EXHAUST:
             event = ExpireLocks()
+
         partition.step(event, now_ms)
-        assert next(span.state for span in partition.spans if span.first <= 1 <= span.last) is target, (
-            state,
-            acknowledge_type,
-        )
+
+        reached = next(span.state for span in partition.spans if span.first <= 1 <= span.last)
+        assert reached is target, (state, acknowledge_type)
         seen.add((state, acknowledge_type))
+
     assert seen == set(TRANSITIONS)
 
 

@@ -191,14 +191,17 @@ def test_random_walks_keep_the_invariants_and_never_lower_an_epoch() -> None:
                 Claim(chance.randrange(100), 5, now), Add(pid, epoch, now, {ONE: now}), Whole(pid, epoch, now),
                 End(pid, epoch, now, bool(chance.randrange(2)), chance.choice([-1, NEXT])), Expire(now),
             ])  # fmt: skip
+
             before = known
             try:
                 known = step(known, event).after
                 taken += 1
             except (ProducerFencedError, TransactionStateError):
                 refused += 1
+
             known.check()
             assert known.epoch >= before.epoch
+
     assert taken > 1000
     assert refused > 1000
 

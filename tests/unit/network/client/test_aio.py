@@ -38,16 +38,23 @@ async def test_a_cancelled_read_takes_no_record(server: kafkalite.Server) -> Non
     async with await connected(server) as store:
         topic = await store.topic("t", value=str)
         records = topic.read(until=None)
+
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(records), 0.1)
         await topic.append("a")
-        assert (await anext(records)).value == "a"
+        after_timeout = await anext(records)
+        assert after_timeout.value == "a"
+
+        # A record that cannot be deserialized fails one call, and the read continues after it.
         raw = await store.topic("t")
         await raw.append(b"\xff")
         await topic.append("c")
         with pytest.raises(DeserializationError):
             await anext(records)
-        assert (await anext(records)).value == "c"
+        after_error = await anext(records)
+        assert after_error.value == "c"
+
+        # Closing the store fails a read that is waiting.
         is_waiting = threading.Event()
         with on_wait(is_waiting.set):
             waiting = asyncio.create_task(anext(records))

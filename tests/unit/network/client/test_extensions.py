@@ -120,7 +120,7 @@ def test_a_cancellation_that_is_sent_again_has_its_first_outcome(
         writer.commit_all([commit], TIMEOUT)
         assert not proxy.cuts
     assert commits[0].error is None
-    assert type(commits[1].error) == kafkalite.errors.NotScheduledError
+    assert type(commits[1].error) is kafkalite.errors.NotScheduledError
     assert values(store) + [record.value for record in local.scheduled()] == [b"new"] * (extra != "nothing")
 
 
@@ -300,19 +300,23 @@ def test_lookup_returns_what_the_store_does(
     local.alter(partitions=3)
     local.append_many([b"1", b"2", b"3", None], keys=[b"a", b"a", b"b", b"b"], headers=[{"h": b"v"}] * 4)
     source = Source(topic, resolve(None), resolve(None))
+
     for key in (b"a", b"b", b"c"):
         key_range = KeyRange(key, lambda key: KeyPartitions(topic.partition_count)[key])
         latest = extensions.history(connection, source, key_range._replace(last=1)).latest()
         assert (latest and ("t", latest.partition, *(column[0] for column in latest.columns))) == local.get(key)
+
         offsets = [record.offset + 1 for record in local.read(key=key)]
         request = LookupRequest(name="t", topic_id=topic.topic_id, partition=KeyPartitions(3)[key], record_key=key)
         old = connection.call_any(LOOKUP, request, 0)  # as clients of the previous version ask
         assert old.end_offset == max(offsets, default=-1)
         assert (old.records and batch.decode(old.records)[1].values[0]) == (latest and latest.columns.values[0])
+
         page = extensions.history(connection, source, key_range)
         assert [
             offset + 1 for partition_records in page.records for offset in partition_records.columns.offsets
         ] == offsets
+
     local.alter(key_index=False)
     with pytest.raises(TopicSettingsError):
         extensions.history(connection, source, KeyRange(b"a", lambda _: 0))
@@ -327,6 +331,7 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Cl
     extensions.call(connection, Topics.alter, topic, {"retention_ms": -1, "key_index": True}, 3)
     assert topic.partition_count == 3
     assert topic.settings == store.topic("new").settings
+
     store.topic("new").append(b"1", key=b"k")
     store.topic("t").append(b"1")
     with store.share_group("queue", "t") as queue, store.consumer_group("g", ["t"]) as group:
@@ -335,13 +340,16 @@ def test_administration_matches_the_store(store: kafkalite.Store, connection: Cl
         assert extensions.call(connection, Admin.groups, ()) == store.admin.groups()
         with pytest.raises(GroupNotEmptyError):
             extensions.call(connection, Admin.delete_group, "queue")
+
     extensions.call(connection, Admin.alter_offsets, "queue", {T0: 0})
     assert store.admin.groups("queue")[0].lag == 1
     extensions.call(connection, Admin.delete_group, "queue")
     with pytest.raises(GroupNotFoundError):
         extensions.call(connection, Admin.groups, ["queue"])
+
     ServerAdmin(connection, Mock()).alter({"flush_interval_ms": 7, "max_commit_bytes": 2_000_000})
     assert writer_of(connection).max_commit_bytes() == 2_000_000
+
     extensions.call(connection, Admin.flush, TIMEOUT)
     assert extensions.call(connection, Admin.settings) == store.settings
     assert store.settings["flush_interval_ms"] == 7
@@ -420,6 +428,7 @@ def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnectio
         ["x"] * (MAX_ITEMS + 1),
         *([text] for text in texts),
     ]
+
     for name in ("retention_ms", "cleanup_policy", "segment.bytes", "durability", "partitions", ""):
         values += [{name: value} for value in (*numbers, *texts, [1])]
     values += (
@@ -427,12 +436,15 @@ def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnectio
         + [{T0: number} for number in numbers]
         + [{(text, 0): 0} for text in texts]
     )
+
     malformed = [b"", b"\xc1", b"\xdf\xff\xff\xff\xff", b"\x81\xa1\xff\x00", b"\x81\xa1x" + b"\x91" * 100_000]
+
     for method, arguments in valid_calls(topic):
         encoded = signature_of(method).encode_arguments(arguments, {})
         named = msgpack.unpackb(encoded, use_list=False, strict_map_key=False)
         sent = [msgpack.packb(named | {name: value}) for name in named for value in values]
         sent += [b"\x81" + msgpack.packb(name) + bytes([kind]) + b"\xff" * 4 for name in named for kind in b"\xdd\xdf"]
+
         for encoded_arguments in (*sent, *malformed):
             try:
                 connection.call(
@@ -498,9 +510,11 @@ def test_each_method_needs_its_permission(
     store.topic("t").alter(retention_ms=5, delete_retention_ms=5)
     store.admin.alter_offsets("g", {T0: 0})
     store.admin.add_acls(Acl("User:ANONYMOUS", "DESCRIBE", "TOPIC", "t"))
+
     hidden = {"delete_retention_ms": 86_400_000}
     assert extensions.refresh(connection, topic).settings == dict(store.topic("t").settings) | hidden
     assert extensions.call(connection, Admin.groups, ()) == []
+
     allowed = {
         "Topics.names",
         "Topics.current",
@@ -514,8 +528,10 @@ def test_each_method_needs_its_permission(
         if method.__qualname__ not in allowed:
             with pytest.raises(StorePermissionError):
                 extensions.call(connection, method, *arguments)
+
     with pytest.raises(StorePermissionError):
         extensions.history(connection, Source(topic, resolve(None), resolve(None)), KeyRange(b"k", lambda _: 0))
+
     store.admin.add_acls(Acl("User:ANONYMOUS", "ALTER", "CLUSTER", "kafka-cluster"))
     extensions.call(connection, Admin.clear_acls)
     assert store.admin.acls() == []

@@ -72,7 +72,7 @@ def test_a_change_that_the_former_controller_refuses_is_sent_again(plain: kafkal
         plain.topic("t").alter(partitions=2, retention_ms=1000)
         plain.delete_topic("t")
     assert call.call_count == 2
-    assert ("t" in plain.topics()) is False
+    assert "t" not in plain.topics()
 
 
 def test_an_invalid_offset_from_the_library_is_never_a_bound(plain: kafkalite.Store) -> None:
@@ -107,6 +107,7 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     certificate = authority.issue_cert("127.0.0.1")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
+
     served = open_store(":memory:")
     pem = str(tmp_path / "server.pem")
     served.admin.add_user("alice", "secret")
@@ -116,10 +117,13 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
         "sasl.password": "secret",
         "ssl.ca.location": str(tmp_path / "ca.pem"),
     }
+
     with kafkalite.serve(served, port=0, tls_cert=pem, tls_key=pem) as running:
         address = f"kafka://{running.bootstrap}"
         with kafkalite.connect(address, config=login) as cluster:
-            assert cluster.topic("orders").append(b"1").offset == 0
+            appended = cluster.topic("orders").append(b"1")
+            assert appended.offset == 0
+
         with pytest.raises(AuthenticationError, match=f"{address} refuses the connection"):
             kafkalite.connect(address, config=login | {"sasl.password": "wrong"})
         with pytest.raises(AuthenticationError, match="certificate"):

@@ -22,6 +22,7 @@ def test_a_client_knows_that_its_lock_and_its_login_have_expired(
         "sasl.username": "alice",
         "sasl.password": password,
     }
+
     with (
         kafkalite.serve(store, port=0, connections_max_reauth_ms=600_000) as server,
         kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote,
@@ -30,8 +31,12 @@ def test_a_client_knows_that_its_lock_and_its_login_have_expired(
         [record] = group.poll(timeout=60)
         member = group._acquisitions.member
         member_id = member.member_id
+
+        # The machine was suspended for an hour.
         monkeypatch.setattr(clock, "boot_ns", lambda: boot_ns() + 3600 * 10**9)
         with pytest.raises(InvalidRecordStateError, match="lock expired"):
             group.accept(record)
-        assert [redelivered.delivery_count for redelivered in group.poll(timeout=60)] == [2]
+
+        redelivered = group.poll(timeout=60)
+        assert [delivery.delivery_count for delivery in redelivered] == [2]
         assert member.member_id == member_id, "it logged in again, and kept its connection"

@@ -59,7 +59,10 @@ class Scene:
     """One row's connection, and its topic, which has the record "a"."""
 
     def __init__(self, url: str, name: str, steps: list[threading.Barrier], stack: contextlib.AsyncExitStack) -> None:
-        self.url, self.name, self._steps, self._stack = url, name, iter(steps), stack
+        self.url = url
+        self.name = name
+        self._steps = iter(steps)
+        self._stack = stack
         self.store: Any = None
         self.topic: Any = None
 

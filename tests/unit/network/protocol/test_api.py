@@ -22,10 +22,10 @@ def test_a_request_is_read_with_its_header(api, request_type, version: int, clie
     request = request_type(version=version)
     request.with_header(correlation_id=-7, client_id=client_id)
     header, at = decode_header(request.encode(header=True))
-    assert (header.api_key, header.api_version, header.correlation_id, header.client_id) == (
-        *(api.key, version, -7),
-        client_id,
-    )
+    assert header.api_key == api.key
+    assert header.api_version == version
+    assert header.correlation_id == -7
+    assert header.client_id == client_id
     assert type(api.decode_request(request.encode(header=True), at, version)) is api.request
 
 

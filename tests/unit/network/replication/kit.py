@@ -18,7 +18,9 @@ class Wire:
     """Both ends of a connection. It calls a function before each write, and breaks after `limit` bytes are read."""
 
     def __init__(self, meanwhile: Callable[[], object] = lambda: None, limit: int | None = None) -> None:
-        self.socket, self.receive, self.disconnect = Mock(), Mock(), Mock()
+        self.socket = Mock()
+        self.receive = Mock()
+        self.disconnect = Mock()
         self.sent = io.BytesIO()
         self._meanwhile = meanwhile
         self._limit = limit

@@ -76,7 +76,10 @@ class Host:
     """As a leader: the round of each unanswered read, and how much was published when it began."""
 
     def restart(self, draw: random.Random) -> None:
-        self.role, self.term, self.session, self.asked = "follower", draw.random(), None, None
+        self.role = "follower"
+        self.term = draw.random()
+        self.session = None
+        self.asked = None
 
 
 class World:
@@ -86,9 +89,11 @@ class World:
         self.draw = draw
         self.broken = broken
         self.scenario = scenario
+
         self.hosts = [Host(number, f"{number}:0", term=draw.random()) for number in range(3)]
         members = draw.sample([host.copy for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
         self.record = Record(0, "", 0, frozenset(members))
+
         self.revision = 1
         self.requests: list[tuple[int, Record, int, float]] = []
         self.answers: list[tuple[int, float, float, bool, Record, int]] = []
@@ -97,6 +102,7 @@ class World:
         self.appended = 0
         self.tails: dict[int, tuple[int, int, Copy]] = {}
         """While etcd has no data: the epoch and the length of the journal, of each host that knows of the recovery."""
+
         self.calm = draw.choice((0.04, 0.2, 1))
         """How seldom hosts fail."""
         self.etcd_losses = draw.choice((0, 0, 4))
@@ -104,6 +110,7 @@ class World:
         self.is_forced = False
         """Whether an operator has let a copy lead that may lack records."""
         self.has_lost_disks = False
+
         if scenario == "replacement":
             self.etcd_losses = 0
         if scenario == "founding":
@@ -153,7 +160,7 @@ class World:
             return
         if revision == self.revision:
             self.record = record
-            self.revision = self.revision + 1
+            self.revision += 1
         if self.draw.random() < 0.8:
             is_written = self.record.nonce == record.nonce
             self.answers.append((host, term, record.nonce, is_written, self.record, self.revision))
@@ -161,10 +168,12 @@ class World:
     def an_answer_comes(self, *_: Host) -> None:
         if not self.answers:
             return
+
         number, term, nonce, is_written, record, revision = self.answers.pop(self.draw.randrange(len(self.answers)))
         host = self.hosts[number]
         if (host.term, host.asked) != (term, nonce):
             return
+
         host.asked = None
         if host.role == "candidate":
             host.role = "follower"
@@ -177,6 +186,7 @@ class World:
                 host.rules = InSync(host.copy, (), JournalEnd(len(host.log), 0), JournalEnd(host.published, 0))
         elif not is_written and record.term != host.term:
             host.restart(self.draw)
+
         if host.role == "leader":
             host.record = record
             host.revision = revision
@@ -190,7 +200,7 @@ class World:
     def etcd_loses_its_data(self, *_: Host) -> None:
         if self.draw.random() < 0.2:
             self.record = Record(0, "", 0, frozenset())
-            self.revision = self.revision + 1
+            self.revision += 1
             self.tails = {}
             if self.scenario == "founding" and self.draw.random() < 0.5:  # its data was on the same disk
                 self.set_back(self.hosts[0])
@@ -199,6 +209,7 @@ class World:
         """One step of `kafkalite cluster recover`, which does not reach one of the hosts."""
         if self.record.in_sync:
             return
+
         if not self.record.epoch or self.draw.random() < 0.05:
             epoch = max(replica.epoch for replica in self.hosts if replica is not missing)
             record = Record(max(epoch, self.record.epoch) + 1000, "", 0, frozenset())
@@ -216,14 +227,15 @@ class World:
             is_longest = self.broken == "recovers the longest journal"
             copy = max(self.tails.values(), key=lambda tail: tail[1] if is_longest else tail[:2])[2]
             record = replace(self.record, in_sync=frozenset([copy]))
+
         self.record = record
-        self.revision = self.revision + 1
+        self.revision += 1
 
     def force(self, host: Host, _: Host) -> None:
         """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
         epoch = max(self.record.epoch, *(replica.epoch for replica in self.hosts)) + 1000
         self.record = Record(epoch, "", 0, frozenset([host.copy]))
-        self.revision = self.revision + 1
+        self.revision += 1
         self.is_forced = True
 
     def replace(self, old: Host, _: Host) -> None:
@@ -288,8 +300,11 @@ class World:
         if host.record.epoch < other.epoch:
             host.role = "follower" if self.draw.random() < 0.5 else host.role
             return
+
         other.role = "follower"
         other.epoch = host.record.epoch
+
+        # The journals agree up to the first entry in which they differ.
         pairs = zip(host.log, other.log, strict=False)
         common = next(
             (at for at, (first_entry, second_entry) in enumerate(pairs) if first_entry != second_entry),
@@ -303,6 +318,7 @@ class World:
             return
         if host.rules.has_lost_data(other.copy, common):
             other.copy = f"{other.number}:{self.draw.random()}"
+
         del other.log[common:]
         session = self.draw.random()
         other.session = host.number, host.term, session
@@ -432,12 +448,14 @@ class TimedWorld(World):
         numbers = range(len(self.hosts))
         pairs = list(itertools.permutations(numbers, 2))
         now = 0.0
+
         self.connects = {pair for pair in pairs if draw.random() < 0.7}
         """Who can connect to whom: a firewall may allow only one direction."""
         if draw.random() < 0.5:  # one broken link, or one host that is cut off
             broken = draw.sample(numbers, draw.randint(1, 2))
             self.connects = {pair for pair in pairs if not set(broken) <= set(pair)}
         self.reach_etcd = {number for number in numbers if draw.random() < 0.85}
+
         self.watches = [LeaderWatch() for _ in numbers]
         self.heard_at: dict[tuple[float, int, Copy], float] = {}
         self.copying_since: dict[tuple[int, int], float] = {}
@@ -446,15 +464,19 @@ class TimedWorld(World):
         self.began: dict[tuple[float, int], float] = {}
         rates = [draw.uniform(0.9, 1.1) for _ in numbers]
         self.clock = lambda host: 1000 * host.number + rates[host.number] * now
+
         self.requests = []
         self.answers = []
         self.acks = []
         for host in self.hosts:
             if host.role == "candidate":
                 host.restart(draw)
+
+        # Progress is required only if an in-sync host reaches etcd and has a link to another host in both directions.
         able = {host.number for host in self.hosts if host.copy in self.record.in_sync} & self.reach_etcd
         if not any(first in able and (second, first) in self.connects for first, second in self.connects):
             return False
+
         limit = MAX_PAUSE_SECONDS + COPY_SECONDS * len(self.need_copy)
         last_append = 0.0
         while now < 2 * limit:
@@ -474,7 +496,7 @@ class TimedWorld(World):
             revision, record, number, term = self.requests.pop()
             if revision == self.revision:
                 self.record = record
-                self.revision = self.revision + 1
+                self.revision += 1
             self.answers.append((number, term, record.nonce, self.record is record, self.record, self.revision))
             self.an_answer_comes()
         self.requests.clear()
@@ -508,6 +530,7 @@ class TimedWorld(World):
         if host.number in self.reach_etcd and self.record.epoch > host.epoch:
             host.restart(self.draw)
             return
+
         if host.published == len(host.log):
             self.append(host, host)
         for other in self.hosts:
@@ -517,6 +540,8 @@ class TimedWorld(World):
                 and self.replicate(host, other, now)
             ):
                 self.heard_at[host.term, host.epoch, other.copy] = now
+
+        # Replication may have deposed this leader.
         if host.role != "leader" or host.record is None:
             return
         rules = host.rules
@@ -524,12 +549,14 @@ class TimedWorld(World):
         late = [copy for copy, seconds in silence.items() if seconds > REPLICA_TIMEOUT and copy != host.copy]
         caught_up = [peer.copy for peer in self.hosts if self.heard_at.get((host.term, host.epoch, peer.copy)) == now]
         proposal = rules.propose(caught_up, late)
+
         self.blocked.discard(host.number)
         if proposal is not None:
             self.ask(host, replace(host.record, in_sync=frozenset(proposal)))
             self.call_etcd(host)
             if late and host.number not in self.reach_etcd and self.broken != "a blocked leader counts as heard":
                 self.blocked.add(host.number)
+
         self.publish(host, host)
 
     def replicate(self, host: Host, other: Host, now: float) -> bool:

@@ -33,6 +33,6 @@ def stalls(broken: str, worlds: int) -> tuple[int, int]:
         except AssertionError as error:
             if "accepts no appends" not in str(error):
                 raise
-            required = required + 1
-            stalled = stalled + 1
+            required += 1
+            stalled += 1
     return required, stalled

@@ -39,7 +39,8 @@ def pair() -> Iterator[Pair]:
 
 
 def test_a_sender_hears_progress_while_its_buffer_is_full(pair: Pair) -> None:
-    (leader, follower), body = pair, random.randbytes(LARGE)
+    leader, follower = pair
+    body = random.randbytes(LARGE)
     leader.on_progress = heard = Mock()
     with ThreadPoolExecutor() as pool:
         sending = pool.submit(leader.send, Message(DATA, body=body))
@@ -49,7 +50,7 @@ def test_a_sender_hears_progress_while_its_buffer_is_full(pair: Pair) -> None:
         is_equal = follower.receive().body == body
     follower.send(Message(PROGRESS))
     follower.send(Message(ACK))
-    assert is_equal is True
+    assert is_equal
     assert leader.receive().kind == ACK
     assert heard.call_count >= 2
 

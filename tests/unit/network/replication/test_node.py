@@ -357,12 +357,15 @@ def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
     until(lambda: node.is_leading)
     assert node.leader is not None
     leader = node.leader
+
+    # Each append goes to a segment of its own.
     ends = []
     for number, name in enumerate(("freed", "kept", "freed", "kept"), 1):
         store.topic(name, max_message_bytes=1 << 24).append(random.randbytes(segment.FIRST_SIZE * 2**number // 3))
         ends.append(leader.rules.end)
     assert len({segment.number_of(end.position) for end in ends}) == 4
     store.topic("freed").delete_records({0: 2})
+
     peer = leader.peers[0]
     era = leader.record.epoch
     cases = [
@@ -373,6 +376,7 @@ def test_a_leader_distinguishes_an_old_replica_from_one_that_is_ahead(
         (JournalEnd(ends[3].position, 1), era, True),
         (JournalEnd(ends[3].position + 64, 1), era, True),
     ]
+
     assert [peer._lacks(end, of_era, leader.rules.end) for end, of_era, _ in cases] == [lacks for *_, lacks in cases]
 
 
@@ -426,17 +430,18 @@ def followers(node: ReplicationNode, monkeypatch: pytest.MonkeyPatch) -> Iterato
     """The connections of `b` and `c` to this leader. They have its journal, and it is open."""
     monkeypatch.setattr(leader_module, "REPLICA_TIMEOUT", HOUR)
     monkeypatch.setattr(leader_module, "IDLE_TIMEOUT", HOUR)
+
     with contextlib.ExitStack() as stack:
         ports = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in "bc"}
         moved = {name: ClusterMember(name, "127.0.0.1", port.getsockname()[1] - 1) for name, port in ports.items()}
         node.members = {**node.members, **moved}
         connections = []
+
         take_over(node)
         assert node.leader is not None
         for name, port in ports.items():
-            connections.append(
-                connection := stack.enter_context(contextlib.closing(ReplicationConnection(port.accept()[0], 60)))
-            )
+            connection = stack.enter_context(contextlib.closing(ReplicationConnection(port.accept()[0], 60)))
+            connections.append(connection)
             connection.receive()
             connection.send(
                 Message(
@@ -446,6 +451,7 @@ def followers(node: ReplicationNode, monkeypatch: pytest.MonkeyPatch) -> Iterato
                 )
             )
             acknowledge(node, connection)
+
         until(lambda: node.is_leading)
         yield connections
 
@@ -564,16 +570,18 @@ def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trick
     monkeypatch.setattr(leader_module, "CONFIRM_TIMEOUT", HOUR)
     monkeypatch.setattr(node_module, "ISOLATION_SECONDS", 100 * HOUR)
     leader = node.leader
-    (first, second) = followers
+    first, second = followers
     assert leader is not None
     until(lambda: len(leader.record.in_sync) == 3)
     before = leader.rules.end.position
+
     with ThreadPoolExecutor() as pool:
         commit = pool.submit(store.topic, "t")
         for follower in followers:
             while follower.receive().kind != DATA:
                 follower.send(Message(ACK, 2, position=before))
         done = Message(ACK, 2, position=leader.rules.end.position)
+
         if trickles:
             first.send(done)
             report_progress(leader, 0, first)
@@ -586,6 +594,7 @@ def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trick
             first.send(done)
             second.send(done)
         commit.result(60)
+
     assert sorted(leader.record.in_sync) == ([node.copy, "b:1"] if trickles else [node.copy, "b:1", "c:1"])
     assert not leader.ended
 

@@ -29,7 +29,8 @@ def test_unauthenticated_connections_evict_each_other_and_no_host() -> None:
             host.send(Message(STATUS))
             return host.receive().kind == STATUS
 
-        assert is_answered(early := connected())
+        early = connected()
+        assert is_answered(early)
         strangers = [connected() for _ in range(MAX_UNAUTHENTICATED)]
         for oldest in range(3):
             strangers.append(connected())

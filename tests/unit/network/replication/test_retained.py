@@ -35,7 +35,9 @@ class Workload:
     """A bounded store with a queue, a topic whose small batches the cleaner moves, and a model of both."""
 
     def __init__(self, store: kafkalite.Store, seed: int) -> None:
-        self.store, self.engine, self._random = store, engine_of(store), random.Random(seed)
+        self.store = store
+        self.engine = engine_of(store)
+        self._random = random.Random(seed)
         self.model: Model = {"queue": {}, "kept": {}}
         store.topic("kept", key_index=True)
 

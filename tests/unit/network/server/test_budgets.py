@@ -189,8 +189,11 @@ def test_nothing_is_decompressed_under_the_write_lock(
     store.topic("t", partitions=1, key_index=True, compression_type="zstd")
     store.topic("recent", compression_type="zstd", message_timestamp_before_max_ms=10**9)
     store.topic("letters", key_index=True, compression_type="zstd")
+
     wire_batch = sent(b"", None, keys=[b"a", b"gone"], headers=[HEADERS] * 2, codec=ZSTD, base_timestamp=clock.now_ms())
-    assert [produce(client, "t", wire_batch).base_offset for _ in range(2)] == [0, 2]
+    base_offsets = [produce(client, "t", wire_batch).base_offset for _ in range(2)]
+    assert base_offsets == [0, 2]
+
     with connect(server) as remote:
         used = remote if is_remote else store
         topic = used.topic("t")
@@ -198,18 +201,23 @@ def test_nothing_is_decompressed_under_the_write_lock(
         topic.append_many([LARGE, b"b", b"c"], keys=[b"a", b"b", b"c"])
         topic.append(LARGE, key=b"a", delay=3600)
         used.topic("recent").append(LARGE)
+
         with used.transaction() as transaction:
             transaction.send(topic, LARGE, key=b"a")
         with used.share_group("g", topic, dead_letter="letters") as queue:
             for record in queue.records(until="end"):
                 queue.reject(record)
+
         assert [kept.offset for kept in topic.read(key=b"a")] == [0, 2, 4, 5, 8]
         assert topic.get(b"gone") is None
-        assert topic.delete_key(b"b") == 1
+
+        deleted_count = topic.delete_key(b"b")
+        assert deleted_count == 1
         topic.alter(cleanup_policy="compact")
         used.compact()
         assert [kept.offset for kept in topic.read(key=b"a")] == [8]
         used.topic("recent").alter(key_index=True)
+
     assert len(decoded) > 10
     assert [decoding for decoding in decoded if decoding.is_locked] == []
 

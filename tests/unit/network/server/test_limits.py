@@ -191,9 +191,11 @@ def test_reads_are_answered_while_writes_wait(
 ) -> None:
     monkeypatch.setattr(metadata, "CREATION_SECONDS", 0.01)
     store.topic("t").append(b"1")
+
     writes = [(INIT_PRODUCER_ID, InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=1000))] * 5
     writes += [(api, sample(store, api.key)) for api in (PRODUCE, OFFSET_COMMIT)]
     writes += [(CREATE_TOPICS, creation(f"new-{number}")) for number in range(3)]
+
     names = (
         "Fetch",
         "Metadata",
@@ -207,6 +209,7 @@ def test_reads_are_answered_while_writes_wait(
     )
     reads = [(api, sample(store, key)) for key, api in APIS.items() if api.request.__name__.startswith(names)]
     assert {ENDPOINTS[api.key].pool for api, _ in reads} == {READS, SCANS}
+
     with contextlib.ExitStack() as stack:
         writers = [stack.enter_context(WireClient(server.host, server.port)) for _ in writes]
         with holding_write(store):
@@ -216,6 +219,7 @@ def test_reads_are_answered_while_writes_wait(
                 client.call(api, request)
             missing = client.call(METADATA, MetadataRequest(topics=[MetadataRequestTopic(name="missing")]))
             assert codes(missing) == {0, LEADER_NOT_AVAILABLE}
+
         for writer, (api, _) in zip(writers, writes, strict=True):
             assert codes(writer.receive(api)) == {0}
 

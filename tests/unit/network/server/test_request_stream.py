@@ -23,7 +23,7 @@ class Peer:
     def __init__(self, *, is_trusted: bool = True) -> None:
         self.stream = RequestStream(LARGE, 600, Buffers(LARGE), Mock())
         self.stream.is_trusted = is_trusted
-        # A fraction is rounded at each power of two.
+        # Use whole seconds: a float's fraction is rounded whenever it passes a power of two.
         self.now = int(self.stream._connected_at)
         self.unsent = 0
         self.stream._loop = Mock(time=lambda: self.now, create_future=asyncio.get_running_loop().create_future)
@@ -122,17 +122,21 @@ async def test_an_unread_response_counts_with_tls_too() -> None:
     client = ssl.create_default_context()
     authority.issue_cert("localhost").configure_cert(server)
     authority.configure_trust(client)
+
     ours, theirs = socket.socketpair()
     _, (_, writer) = await asyncio.gather(
         loop.connect_accepted_socket(lambda: peer.stream, ours, ssl=server),
         asyncio.open_connection(sock=theirs, ssl=client, server_hostname="localhost"),
     )
+
     writer.transport.pause_reading()  # type: ignore[attr-defined]
     task = asyncio.create_task(peer.serve([bytes(20 * MIB)]))
     seconds = await peer.seconds_until_overdue(Mock(), 1000)
     held = peer.stream.held_bytes()
+
     peer.stream.transport.abort()
     writer.transport.abort()
     await task
+
     assert seconds == pytest.approx(TRANSFER_SECONDS, abs=10)
     assert held > 10 * MIB

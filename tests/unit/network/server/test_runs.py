@@ -104,12 +104,14 @@ def test_kafka_clients_read_a_run_from_its_middle(store: Store, server: Server) 
     ]
     for _, timestamp_ms, key, value, headers in model:
         topic.append(value, key=key, timestamp_ms=timestamp_ms, headers=headers)
+
     consumer = Consumer({"bootstrap.servers": server.bootstrap, "group.id": "g", "check.crcs": True})
     try:
         consumer.assign([TopicPartition("events", 0, 7)])
         messages = consumer.consume(593, 60)
     finally:
         consumer.close()
+
     assert [(m.offset(), m.timestamp()[1], m.key(), m.value(), m.headers() or []) for m in messages] == model[7:]
 
 

@@ -50,7 +50,8 @@ class History:
         self.written[name] += [(offset + n, key, value) for n, (key, value) in enumerate(records)]
 
     def append(self) -> None:
-        name, (key, value) = self.draw.choice(list(self.written)), self.record()
+        name = self.draw.choice(list(self.written))
+        key, value = self.record()
         self.added(name, self.store.topic(name).append(value, key=key).offset, [(key, value)])
 
     def append_many(self) -> None:
@@ -65,7 +66,8 @@ class History:
             self.added(name, self.store.topic(name).append(b"small", key=key).offset, [(key, b"small")])
 
     def delete_key(self) -> None:
-        name, (key, _) = self.draw.choice(list(self.written)), self.record()
+        name = self.draw.choice(list(self.written))
+        key, _ = self.record()
         topic = self.store.topic(name)
         count = sum(record.key == key for record in topic.read())
         assert topic.delete_key(key) == count
@@ -76,7 +78,8 @@ class History:
     def produce(self) -> None:
         """A producer on the wire, which repeats its last batch."""
         producer = self.draw.choice(list(self.sequences))
-        name, (key, value) = "keyed", self.record()
+        name = "keyed"
+        key, value = self.record()
         state = engine_of(self.store).topic(name)
         fields = {"producer_id": producer, "producer_epoch": 0, "base_sequence": self.sequences[producer]}
         sent = append(value, log_id=state.log_ids[0], keys=[key], **fields).appends[0]._replace(topic=state)
@@ -114,7 +117,9 @@ class History:
         if self.draw.random() < 0.2:
             self.store.delete_topic("cut")
             self.store.topic("cut", key_index=True)
-            self.written["cut"], self.starts["cut"], self.deleted["cut"] = [], 0, set()
+            self.written["cut"] = []
+            self.starts["cut"] = 0
+            self.deleted["cut"] = set()
 
     def verify_store(self) -> None:
         report = self.store.check()

@@ -27,15 +27,20 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
     gone = store.topic("gone", **settings)
     trimmed = store.topic("trimmed", key_index=True, **settings)
     table = store.topic("table", cleanup_policy="compact", key_index=True, **settings)
+
     for number in range(3):
         kept.append(text("kept", 20_000), key=b"%d" % number)
         gone.append(text("GONE-topic"), key=b"KEY-topic")
         table.append(text("GONE-superseded"), key=b"row")
     table.append(text("current"), key=b"row")
+
     for size in (30, 200, 3000, 20_000):
         gone.append_many([text("GONE-canceled", size)] * 8, delay=HOUR)
         kept.append(text("pending", size), delay=HOUR)
-        assert kept.cancel(str(kept.append(text("GONE-canceled", size), delay=HOUR).schedule_id))
+        scheduled = kept.append(text("GONE-canceled", size), delay=HOUR)
+        is_canceled = kept.cancel(str(scheduled.schedule_id))
+        assert is_canceled
+
     trimmed.append(text("GONE-delivered"), delay=0.001)
     next(trimmed.read(until=None))
     trimmed.append_many(
@@ -43,15 +48,20 @@ def remove_in_every_way(store: Store, **settings: Any) -> None:
         keys=[b"KEY-trimmed", None, b"rest"],
         headers=[(), {"h": text("GONE-header")}, {"h": b"rest"}],
     )
+
     events = store.topic("events", key_index=True, **settings)
     events.append_many([text("GONE-key"), text("other")], keys=[b"KEY-deleted", b"other"])
     events.append(text("GONE-key"), key=b"KEY-deleted")
     events.append(text("GONE-scheduled"), key=b"KEY-deleted", delay=HOUR)
+
+    # Take a checkpoint while the records still exist.
     engine = engine_of(store)
     while not engine.place.checkpoint.exists():
         with contextlib.suppress(StoreBusyError):  # the cleaner's thread
             checkpoint.take(engine.index, engine.current_location(), lambda _: engine.flush())
-    assert events.delete_key(b"KEY-deleted") == 3
+
+    deleted_count = events.delete_key(b"KEY-deleted")
+    assert deleted_count == 3
     store.delete_topic("gone")
     trimmed.delete_records({0: 3})
 

@@ -186,22 +186,29 @@ def test_deleted_topic_and_old_internal_records_pin_no_segment(path: Path, open_
         fill(store.topic("t"), 1)
         group.poll()
         group.commit()
+
     for _ in range(3):
         fill(store.topic("t"), 12)
         store.delete_topic("t")
         clean(store)
         store.topic("t")
+
     assert used(path) < 3 * SEGMENT_BYTES
     if path.is_dir():
         assert len(extents_of(path)) <= 3
+
+    # Rebuild the index from the segments that are left.
     abandon(store)
     resolve(path).index.unlink()
     again = open_store(path)
+
     assert again.topics() == ["other", "t"]
     assert again.topic("other").partition_count == 3
     assert again.topic("other").settings["retention_bytes"] == 77
     assert [group.group_id for group in again.admin.groups()] == ["g"]
-    assert again.topic("t").append(b"").offset == 0
+
+    appended = again.topic("t").append(b"")
+    assert appended.offset == 0
 
 
 def test_backup_and_repair_omit_removed_records(path: Path, open_store: Open, tmp_path: Path) -> None:

@@ -65,12 +65,14 @@ class Log:
         latest = KeyOffsetMap()
         for stored in self.read():
             latest.add(stored)
+
         end = latest.first_undecided()
         cleanable = [candidate for candidate in self.read() if end is None or candidate.row.last_offset < end]
         if end is not None:
             latest = KeyOffsetMap()
             for stored in cleanable:
                 latest.add(stored)
+
         rests = (filter_batch(candidate, latest, remembered, now_ms, 1000) for candidate in cleanable)
         replaced = 0
         for copy in compacted(LOG, rests):
@@ -191,10 +193,12 @@ def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int
                     codec=draw.choice((0, 4)),
                 )
             )
+
         before = log.records()
         latest = {key: (offset, value) for offset, _, key, value in before}
         now += draw.randrange(1000)
         log.compact(now)
+
         after = log.records()
         assert set(after) <= set(before)
         assert {key: entry for key, entry in latest.items() if entry[1] is not None} == {
@@ -286,21 +290,27 @@ def test_repair_prefers_compacted_copies_to_the_originals(path: Path, open_store
     write(store, 4, 5)
     expected = kept(store)
     end = store.topic("t").end_offsets()
+
+    # Damage an original batch, which a compacted copy has replaced.
     store.close()
     first, *_ = [stored for stored in frames_of(path, LOG) if not stored.flags & frame.RELOCATED]
     flip(path, first.position + 50)
     report = kafkalite.repair(path)
+
     assert report.outcome == "journal"
     assert report.lost == []
     again = open_store(path)
     assert kept(again) == expected
     assert again.topic("t").end_offsets() == end
     again.close()
+
+    # Damage a copy: nothing else has its records any more.
     copy = next(stored for stored in frames_of(path, LOG) if stored.flags & frame.RELOCATED and stored.length > 200)
     flip(path, copy.position + 150)
     (lost,) = kafkalite.repair(path).lost
-    assert lost.topic == "t", "nothing else has these records any more"
-    assert lost.first == parse(copy.batch).base_offset, "nothing else has these records any more"
+
+    assert lost.topic == "t"
+    assert lost.first == parse(copy.batch).base_offset
 
 
 @pytest.mark.slow

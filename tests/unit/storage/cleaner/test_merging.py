@@ -60,6 +60,7 @@ def test_what_must_stay_is_not_merged(store: Store) -> None:
     topic = store.topic("t")
     engine = engine_of(store)
     state = engine.topic("t")
+
     now = clock.now_ms()
     plain = native.encode([b"v"], base_timestamp=now)
     apart = [
@@ -69,12 +70,16 @@ def test_what_must_stay_is_not_merged(store: Store) -> None:
         native.encode([b"v" * merging.SMALL_BYTES], base_timestamp=now),
         envelope.seal(kafka_v2.pack([b"v"], [None], [0], [()], None), 1, now, now, magic=envelope.MAGIC_V2),
     ]
+
     for options in apart:
         for sent in (plain, plain, options):
             engine.commit(Operation([Append(state.log_ids[0], sent, state)]))
     before = seen(topic)
     headers = stored(store)
-    assert store.compact().merged == 2 * len(apart)
+
+    report = store.compact()
+
+    assert report.merged == 2 * len(apart)
     assert stored(store)[1::2] == headers[2::3]
     assert seen(topic) == before
 
@@ -107,7 +112,8 @@ def test_the_setting_turns_it_off(store: Store, manual_clock: ManualClock) -> No
     topic = store.topic("t", merge_batches=False, key_index=True)
     fill(topic, 600)
     manual_clock.advance(INTERVAL)
-    assert store.compact().merged == 0
+    report = store.compact()
+    assert report.merged == 0
     assert len(stored(store)) == 600
     topic.alter(merge_batches=True)
     manual_clock.advance(INTERVAL)
@@ -194,9 +200,12 @@ def test_a_checkpoint_is_due_after_many_batches(
     monkeypatch.setattr(checkpoint, "CHECK_BATCHES", 50)
     store = kafkalite.connect(path, durability="interval")
     file = resolve(path).checkpoint
+
     fill(store.topic("t", key_index=True), 150)
     manual_clock.advance(1)
     assert not file.exists()
+
+    # The machine restarts before a checkpoint is due.
     abandon(store)
     reboot(monkeypatch)
     with kafkalite.connect(path) as store:  # what this recovery has replayed still counts
@@ -206,10 +215,12 @@ def test_a_checkpoint_is_due_after_many_batches(
         fill(store.topic("t"), 150)
         manual_clock.advance(1)
         assert file.read_bytes() == taken
+
         before = seen(store.topic("t"))
         store.compact()  # joins batches from before and after the checkpoint
         store.flush()
         abandon(store)
+
     reboot(monkeypatch)
     with kafkalite.connect(path) as store:
         assert seen(store.topic("t")) == before
@@ -223,7 +234,8 @@ def test_a_batch_in_which_one_record_has_no_timestamp_is_not_merged(store: Store
     for _ in range(3):
         mixed = native.encode([b"a", b"b"], base_timestamp=0, timestamp_deltas=[-1, clock.now_ms()])
         engine.append([Append(state.log_ids[0], mixed, state)])
-    assert store.compact().merged == 0
+    report = store.compact()
+    assert report.merged == 0
     assert len(stored(store)) == 3
 
 

@@ -324,9 +324,12 @@ def test_a_purge_names_damaged_originals_and_leaves_other_stores(open_store: Ope
     *kept, vacuumed = paths = [tmp_path / f"s[1].db{name}" for name in names]
     for leftover in paths:
         leftover.write_bytes(b"GONE-copy")
-    assert store.compact(purge=True).problems == tuple(map(purge.DAMAGED_ORIGINAL.format, kept[:2]))
-    assert all(map(Path.exists, kept)) is True
-    assert vacuumed.exists() is False
+
+    report = store.compact(purge=True)
+
+    assert report.problems == tuple(map(purge.DAMAGED_ORIGINAL.format, kept[:2]))
+    assert all(map(Path.exists, kept))
+    assert not vacuumed.exists()
 
 
 def test_only_a_vacuum_cleans_a_closed_store(path: Path, manual_clock: ManualClock) -> None:

@@ -70,7 +70,7 @@ def test_backup_of_an_empty_store(path: Path, tmp_path: Path) -> None:
 def test_backup_equals_the_journal_up_to_its_tail_then_zeros(path: Path, tmp_path: Path) -> None:
     with filled(path, rolls=3) as store:
         tail = engine_of(store).index.positions().tail
-        store.topic("t").append(b"later", partition=0)  # stands behind the tail that a later seal would name
+        store.topic("t").append(b"later", partition=0)  # comes after the tail that a later seal would name
         store.backup(tmp_path / "copy")
         tail_now = engine_of(store).index.positions().tail
         assert store.check().ok
@@ -312,21 +312,26 @@ def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, sourc
     target = tmp_path / name
     with filled(tmp_path / source, rolls=1) as store:
         expected = kit.values(store)
+
         for at in itertools.count(1):
             fault, error = strike(store, target, crash(), at)
             if fault.struck is None:
                 break
+
             LEDGER.fault(f"backup to {name}", at, "crash")
             LEDGER.acknowledged(len(expected))
             assert isinstance(error, Crash)
+
             if not target.exists():
                 store.backup(target)
                 assert not [name for name in entries(tmp_path) if "unfinished" in name]
+
             with kafkalite.connect(target, create=False, read_only=True) as made:
                 assert kit.values(made) == expected, fault.struck
                 assert made.check().ok
                 assert era_of(made) == 0
             remove(target)
+
         assert at > 20
         assert store.check().ok
 
@@ -346,10 +351,12 @@ def test_error_at_any_step_is_a_kafkalite_error_and_leaves_no_target(tmp_path: P
     target = tmp_path / name
     with filled(tmp_path / "s.klite", rolls=1) as store:
         expected = kit.values(store)
+
         for at in itertools.count(1):
             fault, error = strike(store, target, kind, at)
             if fault.struck is None:
                 break
+
             LEDGER.fault(f"backup to {name}", at, kind.name)
             LEDGER.acknowledged(len(expected))
             if error is None:  # while what was left was cleared away
@@ -357,10 +364,12 @@ def test_error_at_any_step_is_a_kafkalite_error_and_leaves_no_target(tmp_path: P
             if not target.exists():
                 assert isinstance(error, kafkalite.KafkaliteError), fault.struck
                 store.backup(target)
+
             with kafkalite.connect(target, create=False, read_only=True) as made:
                 assert kit.values(made) == expected, fault.struck
                 assert made.check().ok
             remove(target)
+
         assert at > 3
         assert store.check().ok
 

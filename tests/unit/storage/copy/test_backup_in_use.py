@@ -107,9 +107,11 @@ def test_an_existing_target_is_refused_and_left_alone(tmp_path: Path, kind: str)
         else:
             target = store.path.with_name("s.klite-index") if "index" in kind else store.path
         before = target.read_bytes() if target.is_file() else None
+
         begun: list[object] = []
         with pytest.raises(StoreExistsError, match="never overwrites anything") as raised:
             store.backup(target, progress=lambda done, total: begun.append(done))
+
         assert begun == []
         assert isinstance(raised.value, FileExistsError)
         assert (target.read_bytes() if target.is_file() else None) == before

@@ -50,7 +50,7 @@ def test_a_stale_index_beside_a_restored_file_is_noticed(tmp_path: Path, how: st
     expected = went_on(path, target)
     if how == "cp":
         shutil.copyfile(target, path)
-    elif how == "dd":  # conv=notrunc: what the store had behind stays
+    elif how == "dd":  # conv=notrunc: the store's bytes after the end of the copy stay
         data = target.read_bytes()
         with path.open("r+b") as stream:
             stream.write(data)

@@ -41,21 +41,24 @@ def test_random_histories_keep_each_keys_records_in_order(
     topic = site.store.topic("t", partitions=2, compression_type="zstd")
     model = defaultdict(list)
     serial = 0
+
     for partitions in (7, 7, 3, 1, 4):
         for _ in range(40):
             if draw.random() < 0.1:
                 topic.alter(partitions=topic.partition_count + 1)
             key = b"%d" % draw.randrange(8)
             stamp = draw.choice((0, 5, 2**40, 2**40 + 1))
-            serial = serial + 1
+            serial += 1
             value = draw.choice((None, b"%d" % serial))
             headers = draw.choice(((), (("h", b"%d" % serial),)))
             chosen = draw.choice((None, draw.randrange(topic.partition_count)))
             topic.append(value, key=key, timestamp_ms=stamp, headers=headers, partition=chosen)
             model[key].append((value, stamp, headers))
+
         settings = dict(topic.settings)
         topic_id = topic.topic_id
         topic = site.repartition(partitions)
+
         actual = {
             key: [(record.value, record.timestamp_ms, record.headers) for record in topic.read(key=key)]
             for key in model
@@ -122,8 +125,8 @@ def test_order_survives_batches_that_the_cleaner_has_relocated(site: Site, monke
         gone.append(bytes(100_000))
     store.delete_topic("gone")
     rows = [row for log_id in topic._state.log_ids for row in published.forward(engine_of(store), log_id)]
-    assert rows[0].is_copy is False
-    assert rows[-1].is_copy is True
+    assert not rows[0].is_copy
+    assert rows[-1].is_copy
     assert by_key(site.repartition(8)) == expected(100)
 
 

@@ -52,7 +52,7 @@ def test_recovery_resumes_from_a_checkpoint(
     take(store)
     store.alter(cleaner_min_live_ratio=0.0)  # so that the segment in which it ends stays
     life(store, "after")
-    cleaner_of(engine_of(store)).clean()  # frees segments before and behind the checkpoint, rewrites internal logs
+    cleaner_of(engine_of(store)).clean()  # frees segments before and after the checkpoint, rewrites internal logs
     life(store, "last")
     expected = rows(store)
     for era in (1, 2):  # the same checkpoint serves again
@@ -88,6 +88,7 @@ def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
     store.topic("gone").append(b"b")
     store.admin.alter_offsets("gone", {kafkalite.TopicPartition("t", 0): 1})
     take(store)
+
     store.alter(cleaner_min_live_ratio=0.0)  # so that the segment in which it ends stays
     for number in range(12):
         store.topic("large").append(bytes(6000))
@@ -98,6 +99,7 @@ def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
     store.admin.alter_offsets("kept", {kafkalite.TopicPartition("t", 0): 1})
     cleaner_of(engine_of(store)).clean()
     assert store.admin.stats().segments <= 3
+
     cut(store, monkeypatch)
     with kafkalite.connect(path) as store:
         assert store.topics() == ["t"]
@@ -135,7 +137,7 @@ def test_a_large_index_is_not_copied_for_each_freed_segment(path: Path) -> None:
                 take(store)
             busy.delete_records(busy.end_offsets())
             due.append(checkpoint.is_due(engine.index, engine.current_location()))
-        assert any(due[:3]) is False
+        assert not any(due[:3])
         assert due[-1] is True
 
 
@@ -223,6 +225,7 @@ def test_killed_checkpoint_leaves_the_old_or_the_new_one(
         step += 1
         expected.append(b"%d" % step)
         topic.append(expected[-1])
+
         try:
             with Fault(step):
                 take(store)
@@ -230,6 +233,7 @@ def test_killed_checkpoint_leaves_the_old_or_the_new_one(
         except Killed:
             pass
         cut(store, monkeypatch)
+
     with kafkalite.connect(path) as store:
         assert values(store) == expected
         assert store.check().ok

@@ -73,12 +73,16 @@ def test_lookups_match_a_linear_scan(environment: Index, log: Log, offset: int, 
         if crowded:
             for neighbor in NEIGHBORS:
                 fill(transaction, neighbor, [BatchRow(7, 1, 1, 99)])
+
         expected = [row for row in rows if row.last_offset >= offset]
         assert list(index.batches(transaction, LOG, offset)) == expected
         assert index.batch_at(transaction, LOG, offset) == (expected[0] if expected else None)
         assert list(index.batches_backward(transaction, LOG)) == rows[::-1]
-        end, latest = (rows[-1].last_offset + 1, rows[-1].max_timestamp) if rows else (0, index.NO_TIMESTAMP)
+
+        end = rows[-1].last_offset + 1 if rows else 0
+        latest = rows[-1].max_timestamp if rows else index.NO_TIMESTAMP
         assert tuple(index.log_end(transaction, LOG)) == (end, latest)
+
         for published in range(90, 97 + 8 * len(rows), 4):
             seen = [row.last_offset + 1 for row in rows if row.position < published]
             below = seen[-1] if seen else 0
@@ -86,6 +90,7 @@ def test_lookups_match_a_linear_scan(environment: Index, log: Log, offset: int, 
             assert list(index.visible_bounds(transaction, [LOG, LOG], published)) == [(0, below)] * 2
             first = next((row for row in rows if row.last_offset < below and row.max_timestamp >= stamp), None)
             assert index.first_batch_since(transaction, LOG, stamp, below) == first
+
         _holds_the_first_record_since(rows, log.stamps, stamp, index.first_batch_since(transaction, LOG, stamp, end))
         transaction.abort()
 

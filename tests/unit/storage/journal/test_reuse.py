@@ -130,23 +130,31 @@ def test_a_reader_with_an_old_map_never_gets_a_value_that_imitates_its_frame(
     engine = engine_of(store)
     for _ in range(3):
         gone.append(random.Random(seed).randbytes(200_000))
+
+    # Save the maps of a reader that has read a frame of the first segment.
     old = frames_of(path, FIRST_USER_LOG)[1]
     maps = {}
     engine.journal.frame(old.position, old.length)
     maps.update(engine.journal._maps)
     start = extents_of(path)[0].start
+
+    # Append until a new segment reuses the first one's range of the file.
     store.delete_topic("gone")
     later = store.topic("later")
     while engine.journal.segments.open(segment.number_of(engine.positions().tail), write=False)[1] != start:
         later.append(bytes(200_000))
+
     batch = native.encode([FORGED.ljust(200_000)], base_timestamp=1)
     head, _ = frame.encode_batch(batch, FIRST_USER_LOG, 1, 0, frame.COMMIT, 0, 0, old.position)
     with path.open("r+b") as file:  # as the next value could
         file.seek(start + segment.byte_of(old.position))
         file.write(head + batch.payload)
+
     engine.journal._maps.update(maps)
     with pytest.raises(CorruptRecordError, match="segment 1 is missing"):
         engine.journal.frame(old.position, old.length)
+
+    # Erase what follows the tail, before the store is closed.
     with path.open("r+b") as file:
         file.seek(start + segment.byte_of(engine.positions().tail))
         file.write(bytes(FIRST_SIZE - segment.byte_of(engine.positions().tail)))

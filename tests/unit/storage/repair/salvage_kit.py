@@ -106,6 +106,7 @@ def assert_repaired(twin: Twin, path: Path, kept: Rows, report: RepairReport) ->
     for log_id, rows in kept.items():
         for offset, row in rows.items():
             assert has.get(log_id, {}).get(offset) == row, (log_id, offset)
+
     lost_facts = offsets_of(report.lost, 0)
     for log_id, rows in twin.rows.items():
         mine = has.get(log_id, {})
@@ -114,9 +115,10 @@ def assert_repaired(twin: Twin, path: Path, kept: Rows, report: RepairReport) ->
         assert told <= missing | (set() if log_id else lost_facts)
         if report.is_exact:
             assert missing == told
-        else:  # what was not told of is behind all that is known of the log
+        else:  # an unreported loss comes after all that is known of the log
             assert all(offset > max([*mine, *told], default=-1) for offset in missing - told) or log_id == 0
         assert {offset: row for offset, row in mine.items() if log_id and offset not in rows} == {}
+
     assert independent_reader.read(path).keys() >= {("plain", 0)} or report.recovered or report.lost or not kept
     with kafkalite.connect(path, create=False) as store:
         checked = store.check()
@@ -142,11 +144,13 @@ def damage_at_random(path: Path, chance: random.Random) -> str:
     files = [candidate for candidate in files if candidate.stat().st_size]
     if not files:
         return "nothing is left to damage"
+
     file = chance.choice(files)
     size = file.stat().st_size
     data = bytearray(file.read_bytes())
     used = len(bytes(data).rstrip(b"\0"))
     at = chance.randrange(used) if used else 0
+
     kind = chance.choice(["flip", "flip", "flip", "sector", "page", "noise", "cut", "header", "gone"])
     if kind == "flip":
         data[at] ^= 1 << chance.randrange(8)
@@ -165,6 +169,7 @@ def damage_at_random(path: Path, chance: random.Random) -> str:
     elif path.is_dir() and file.suffix == ".segment":
         file.unlink()
         return f"{file.name} gone"
+
     file.write_bytes(data)
     return f"{file.name} {kind} at {at}"
 

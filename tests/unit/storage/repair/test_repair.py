@@ -154,7 +154,9 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     at = batch_at(shop(path), LOG + 1, 1)
     size = next(stored.end - stored.position for stored in frames_of(path) if stored.position == at)
     flip(path, at + BODY)
+
     report = reported(path)
+
     assert report.outcome == "journal"
     assert report.lost == [LogRange(LOG + 1, 1, 1, "t", 1)]
     assert report.damages == [DamagedRange(1, segment.byte_of(at), size, "no valid frame")]
@@ -163,6 +165,7 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
     assert report.recovered == []
     assert report.is_exact is True
     assert "lost: topic 't', partition 1: offsets 1 to 1" in str(report)
+
     with kafkalite.connect(path, create=False) as store:
         records = list(store.topic("t").read(1))
         assert [(record.offset, record.value) for record in records] == [
@@ -176,7 +179,10 @@ def test_flipped_bit_loses_only_its_batch(path: Path) -> None:
         checked = store.check()
         assert checked.lost == [LogRange(LOG + 1, 1, 1, "t", 1)]
         assert "lost, and discarded by a repair: topic 't', partition 1: offsets 1 to 1" in str(checked)
-        assert store.topic("t").append(b"new", partition=1).offset == 5
+
+        appended = store.topic("t").append(b"new", partition=1)
+        assert appended.offset == 5
+
     assert report.kept == path.with_name(f"{path.name}.damaged-1")
     assert report.kept.exists()
 

@@ -46,14 +46,20 @@ def test_interleaved_removed_records_are_dropped(tmp_path: Path) -> None:
         store.delete_topic("gone")
         trimmed.delete_records({0: 20})
     assert b"gone" * 50_000 in path.read_bytes()
+
     report = kafkalite.vacuum(path)
+
     assert report.bytes_after < report.bytes_before
     assert not any(word in path.read_bytes() for word in (b"gone" * 50_000, b"trimmed" * 3_000))
+
     with kafkalite.connect(path) as store:
         assert store.check().ok
         assert values(store, "kept") == [b"%d" % number * 20_000 for number in range(20)]
-        assert store.topic("trimmed").append(b"next").offset == 20
-        assert store.topic("gone").append(b"anew").offset == 0
+
+        in_trimmed = store.topic("trimmed").append(b"next")
+        in_recreated = store.topic("gone").append(b"anew")
+        assert in_trimmed.offset == 20
+        assert in_recreated.offset == 0
 
 
 def test_a_deleted_topic_whose_deletion_was_written_long_ago_is_no_damage(

@@ -40,27 +40,33 @@ def contents(store: Store) -> dict[str, list[tuple[int, int, object, object]]]:
 def test_follower_has_all_that_the_leader_commits(copies: list[Store]) -> None:
     first, second = copies
     Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
+
     topic = first.topic("t")
     for number in range(100):
         topic.append(bytes([number]) * 8000, key=bytes([number % 7]), partition=number % 2)  # rolls
+
     keyed = first.topic("keyed", cleanup_policy="compact")
     keyed.append_many([b"%d" % number for number in range(50)], keys=[b"%d" % (number % 5) for number in range(50)])
     keyed.alter(key_index=True)
     keyed.append(b"last", key=b"3")
+
     with first.transaction() as transaction:
         transaction.send("t", b"one", partition=0)
         transaction.send("keyed", None, key=b"1")
+
     first.compact()
     second.compact()
     first.topic("gone").append(b"x")
     first.delete_topic("gone")
+
     assert contents(first) == contents(second)
     assert second.topic("keyed").get(b"3") == first.topic("keyed").get(b"3")
-    first_positions, other = (engine_of(store).index.positions() for store in copies)
-    assert first_positions.tail == other.tail
-    assert first_positions.chain == other.chain
-    assert first_positions.catalog == other.catalog
-    assert first_positions.era == 1
+    leader_positions = engine_of(first).index.positions()
+    follower_positions = engine_of(second).index.positions()
+    assert leader_positions.tail == follower_positions.tail
+    assert leader_positions.chain == follower_positions.chain
+    assert leader_positions.catalog == follower_positions.catalog
+    assert leader_positions.era == 1
 
 
 def test_building_a_key_index_reports_progress_for_each_batch(copies: list[Store]) -> None:

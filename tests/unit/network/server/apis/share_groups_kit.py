@@ -102,7 +102,7 @@ def records(response: Any) -> list[tuple[bytes, int]]:
 
 
 def split(records: bytes) -> Iterator[bytes]:
-    """The batches, one behind the other."""
+    """The batches, one after the other."""
     while records:
         size = 12 + int.from_bytes(records[8:12])
         yield records[:size]

@@ -196,6 +196,7 @@ def test_settings_are_described(client: WireClient, store: kafkalite.Store) -> N
             (TOPIC, "missing", None), (LOGGER, "1", None),
         )
     ]  # fmt: skip
+
     topic, broker, *others = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=resources)).results
     assert [(config.name, config.value, config.config_source) for config in topic.configs] == [
         ("retention.ms", "5000", 1), ("cleanup.policy", "delete", 5),
@@ -205,12 +206,14 @@ def test_settings_are_described(client: WireClient, store: kafkalite.Store) -> N
     ]
     assert [result.error_code for result in others] == [3, 42]
     assert topic.configs[0].synonyms == ()
+
     asked = DescribeConfigsRequest(resources=resources[:1], include_synonyms=True)
     synonyms = client.call(DESCRIBE_CONFIGS, asked).results[0].configs[0].synonyms
     assert [(synonym.name, synonym.value) for synonym in synonyms] == [
         ("retention.ms", "5000"),
         ("log.retention.ms", "-1"),
     ]
+
     listed = client.call(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest()).config_resources
     assert [(resource.resource_type, resource.resource_name) for resource in listed] == [
         (TOPIC, "orders"),
@@ -223,9 +226,8 @@ def test_a_broker_describes_the_address_that_it_advertises(client: WireClient, s
     keys = ["advertised.listeners"]
     resource = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=keys)
     (config,) = client.call(DESCRIBE_CONFIGS, DescribeConfigsRequest(resources=[resource])).results[0].configs
-    # STATIC_BROKER_CONFIG.
     assert config.value == f"PLAINTEXT://{server.bootstrap}"
-    assert config.config_source == 4
+    assert config.config_source == 4  # STATIC_BROKER_CONFIG
 
 
 def test_the_cluster_is_this_server(client: WireClient, server: Server) -> None:

@@ -120,6 +120,7 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
         answer = beat(client, "one", 1)
         (kept,) = answer.assignment.topic_partitions[0].partitions
         beat(client, "one", 1, topic_partitions=[TopicPartitions(topic_id=topic_id, partitions=[kept])])
+
         request = ConsumerGroupDescribeRequest(group_ids=["g", "missing", ""])
         described, missing, invalid = client.call(CONSUMER_GROUP_DESCRIBE, request).groups
         assert missing.error_code == 69
@@ -127,6 +128,7 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
         assert described.group_state == "Stable"
         assert described.group_epoch == 2
         assert described.assignment_epoch == 2
+
         shown = {
             member.member_id: (
                 member.client_host,
@@ -136,12 +138,15 @@ def test_administrators_see_clients_and_embedded_members(client: WireClient, sto
             for member in described.members
         }
         assert shown == {"one": ("/127.0.0.1", None, [kept]), group.member_id: ("/local", "desk", [1 - kept])}
+
         (listed,) = client.call(LIST_GROUPS, ListGroupsRequest(types_filter=["consumer"])).groups
         assert listed.group_id == "g"
         assert listed.group_state == "Stable"
         assert listed.protocol_type == "consumer"
         assert len(client.call(DESCRIBE_GROUPS, DescribeGroupsRequest(groups=["g"])).groups[0].members) == 2
-        assert client.call(DELETE_GROUPS, DeleteGroupsRequest(groups_names=["g"])).results[0].error_code == 68
+
+        deletion = client.call(DELETE_GROUPS, DeleteGroupsRequest(groups_names=["g"]))
+        assert deletion.results[0].error_code == 68
 
 
 def test_a_pattern_matches_only_topics_that_the_client_may_describe(client: WireClient, store: kafkalite.Store) -> None:

@@ -111,7 +111,9 @@ def test_a_second_member_makes_the_first_one_join_again(
             pass
         again = client.call(JOIN_GROUP, join_request(first.member_id))
         joined = other.receive(JOIN_GROUP)
-    assert (again.generation_id, len(again.members)) == (joined.generation_id, 2) == (first.generation_id + 1, 2)
+    assert again.generation_id == first.generation_id + 1
+    assert joined.generation_id == again.generation_id
+    assert len(again.members) == 2
 
 
 def test_clients_and_embedded_members_share_offsets(client: WireClient, store: kafkalite.Store) -> None:

@@ -186,6 +186,7 @@ def test_the_server_s_limits_can_be_set_and_are_described(
         "group.consumer.min.session.timeout.ms": "2000",
         "group.consumer.heartbeat.interval.ms": "1000",
     }
+
     with serve(store, port=0, config=limits) as server:
         script = script_of(server)
         node = str(script.call(60).brokers[0].broker_id)
@@ -193,16 +194,20 @@ def test_the_server_s_limits_can_be_set_and_are_described(
         assert {name: described[name][:2] for name in limits} == {name: (value, 4) for name, value in limits.items()}
         assert [described[name][0] for name in ("message.max.bytes", "default.replication.factor")] == ["1048576", "1"]
         assert described["advertised.listeners"][0] == f"PLAINTEXT://{server.bootstrap}"
+
         timeouts = [script.call(22, transactional_id="t", transaction_timeout_ms=ms) for ms in (HOUR, HOUR + 1)]
         assert [response.error_code for response in timeouts] == [0, 50]
+
         join = {"member_id": "", "protocol_type": "x", "protocols": [{"name": "x", "metadata": b""}]}
         joins = [script.call(11, group_id="g", session_timeout_ms=ms, **join) for ms in (9, 10, 20_000, 20_001)]
         assert [response.error_code for response in joins] == [26, 79, 79, 26]
-        assert [script.alter(GROUP, "g", ("consumer.session.timeout.ms", SET, ms)) for ms in ("1999", "2000")] == [
-            40,
-            0,
-        ]
-        assert script.alter(BROKER, node, ("num.io.threads", SET, "4")) == 42
+
+        codes = [script.alter(GROUP, "g", ("consumer.session.timeout.ms", SET, ms)) for ms in ("1999", "2000")]
+        assert codes == [40, 0]
+
+        broker_code = script.alter(BROKER, node, ("num.io.threads", SET, "4"))
+        assert broker_code == 42
+
     with pytest.raises(ConfigError, match="unknown server setting"):
         serve(store, port=0, config={"num.io.threads": 4})
     with pytest.raises(ConfigError, match="group_min_session_timeout_ms=6000 is more than"):

@@ -39,7 +39,8 @@ def member_of(group: kafkalite.ShareGroup[Any, Any]) -> Any:
 
 def test_a_lost_connection_frees_its_records_and_the_member_joins_again(local: Store, remote: Store) -> None:
     with remote.share_group("g", "jobs", acquire_timeout_ms=3_600_000) as group:
-        [record], first_id = group.poll(max_records=1), member_of(group).member_id
+        [record] = group.poll(max_records=1)
+        first_id = member_of(group).member_id
         with local.share_group("g", "jobs") as other:
             assert [delivered.value for delivered in other.records(until="end", timeout=0)] == [b"b", b"c"]
             member_of(group)._link.interrupt()

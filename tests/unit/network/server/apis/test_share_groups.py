@@ -227,7 +227,7 @@ def test_a_lock_can_be_renewed(store: kafkalite.Store, topic: Any, worker: Calla
 
     before = until()
     assert consumer.take((0, 0, [RENEW]), is_renew_ack=True, version=2, min_bytes=0, max_bytes=0, max_records=0) == []
-    while until() == before:  # it is in ms, and began anew
+    while until() == before:  # the renewed deadline may fall in the same millisecond
         consumer.acknowledge((0, 0, [RENEW]), version=2)
     assert consumer.take((0, 0, [ACCEPT])) == [(b"b", 1)]
 

@@ -126,7 +126,7 @@ def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
     ask(served, ClassicLeave(next(numbers), (LeavingMember(member_id),)))
     assert admin.describe_group(engine_of(store), "g").state == "Empty"
     with store.consumer_group("g", ["t"]) as group:
-        assert [record.value for record in group.records(until="end")] == [b"2"], "it goes on behind the clients"
+        assert [record.value for record in group.records(until="end")] == [b"2"], "it resumes after the clients"
         assert join(served).code is ErrorCode.REBALANCE_IN_PROGRESS
         assert served.commit("g", {T0: Committed(0)}) == {T0: ErrorCode.UNKNOWN_MEMBER_ID}
         assert admin.describe_group(engine_of(store), "g").type == "Consumer"

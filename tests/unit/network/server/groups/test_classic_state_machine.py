@@ -384,6 +384,7 @@ def test_every_request_is_answered_once_under_random_events(seed: int, delay_ms:
         script = Script(initial_delay_ms=delay_ms)
         sent = Counter[Any]()
         ids = ["", "nobody"]
+
         for number in range(150):
             member = chance.choice(ids[-6:])
             instance = chance.choice([None, None, "one", "two"])
@@ -405,10 +406,13 @@ def test_every_request_is_answered_once_under_random_events(seed: int, delay_ms:
                     ClassicTick(),
                 ]
             )
+
             sent.update([number] if not isinstance(event, ClassicTick) else [])
             script.send(event)
             ids += [member_id for member_id in [*script.group.members, *script.group.pending] if member_id not in ids]
             script.now += chance.choice([0, 1, 50, 400])
+
+        # Abandoning the group answers the requests that still wait.
         for answer in script.group.abandon(ErrorCode.UNKNOWN_MEMBER_ID):
             assert answer.request not in script.answers
             script.answers[answer.request] = answer

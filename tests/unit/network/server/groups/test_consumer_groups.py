@@ -453,7 +453,8 @@ class Reader:
         except RefusalError:
             self._forget()
             return
-        self._owes_list, self._says_all = False, self._chance.random() < loss
+        self._owes_list = False
+        self._says_all = self._chance.random() < loss
         if not self._says_all:
             self._epoch = answer.epoch
             if answer.assignment is not None:

@@ -63,19 +63,24 @@ def use_group(store: kafkalite.Store, probe: Probe, way: str) -> Callable[[], ob
     """Join the group `g`, or commit the offset 0. Return a function that leaves."""
     topic = Topic("jobs", engine_of(store).topic("jobs").topic_id)
     start = [topic.with_(partitions=[{}])]
+
     if way == "classic":
         joined = probe.call("JoinGroup", 3, **joining(topic, "g"))
         assignment = b"\0\0\0\0\0\1\0\4jobs\0\0\0\1\0\0\0\0\xff\xff\xff\xff"
         assignments = [{"member_id": joined.member_id, "assignment": assignment}]
         member = Member("g", joined.member_id, joined.generation_id)
-        assert not probe.call("SyncGroup", **syncing(member, assignments=assignments)).error_code
+        synced = probe.call("SyncGroup", **syncing(member, assignments=assignments))
+        assert not synced.error_code
         return partial(probe.call, "LeaveGroup", 2, group_id="g", member_id=joined.member_id)
+
     if way in ("consumer", "pattern", "share"):
         api = "ShareGroupHeartbeat" if way == "share" else "ConsumerGroupHeartbeat"
         names = {"subscribed_topic_regex": "j.*"} if way == "pattern" else {"subscribed_topic_names": ["jobs"]}
         more = {} if way == "share" else {"rebalance_timeout_ms": 60_000, "topic_partitions": []}
-        assert not probe.call(api, **beating(Member("g", "m", 0)), **names, **more).error_code
+        heartbeat = probe.call(api, **beating(Member("g", "m", 0)), **names, **more)
+        assert not heartbeat.error_code
         return partial(probe.call, api, **beating(Member("g", "m", -1)))
+
     if way == "commit":
         probe.call("OffsetCommit", **committing(topic, Member("g", "", -1), committed_offset=0))
     elif way == "share offsets":

@@ -129,24 +129,42 @@ def test_an_embedded_member_gets_only_what_a_classic_member_has_released(
 ) -> None:
     classic = Member(server)
     with store.consumer_group("g", ["t"]) as group:
-        assert group.poll(timeout=2) == []
+        records = group.poll(timeout=2)
+        assert records == []
         assert group.assignment == []
-        assert classic.commit(1, 1) is ErrorCode.NONE, "the server has not noticed the new member"
-        assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
+        commit_code = classic.commit(1, 1)
+        assert commit_code is ErrorCode.NONE, "the server has not noticed the new member"
+        heartbeat_code = classic.beat()
+        assert heartbeat_code == ErrorCode.REBALANCE_IN_PROGRESS
+
+        # The classic member loses partition 1, but has not released it until it joins again.
         classic.rejoin()
         assert classic.partitions == {0}
-        assert group.poll(timeout=0) == []
-        assert classic.commit(1, 2) is ErrorCode.NONE
+        records = group.poll(timeout=0)
+        assert records == []
+        commit_code = classic.commit(1, 2)
+        assert commit_code is ErrorCode.NONE
+
         classic.rejoin()
-        assert classic.beat() == ErrorCode.NONE
-        assert read(group) == [(1, 2)]
-        assert classic.commit(1, 0) is ErrorCode.ILLEGAL_GENERATION
-    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS
+        heartbeat_code = classic.beat()
+        assert heartbeat_code == ErrorCode.NONE
+        delivered = read(group)
+        assert delivered == [(1, 2)]
+        commit_code = classic.commit(1, 0)
+        assert commit_code is ErrorCode.ILLEGAL_GENERATION
+
+    # The embedded member has left.
+    heartbeat_code = classic.beat()
+    assert heartbeat_code == ErrorCode.REBALANCE_IN_PROGRESS
     assert store.admin.groups()[0].type == "Classic"
+
     server.restart()
-    assert classic.beat() == ErrorCode.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
+    heartbeat_code = classic.beat()
+    assert heartbeat_code == ErrorCode.REBALANCE_IN_PROGRESS, "otherwise the other partition would stay unread"
+
     classic.rejoin()
-    assert classic.beat() == ErrorCode.NONE
+    heartbeat_code = classic.beat()
+    assert heartbeat_code == ErrorCode.NONE
     assert classic.partitions == {0, 1}
 
 

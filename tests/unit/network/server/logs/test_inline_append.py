@@ -17,12 +17,15 @@ def test_an_append_that_would_wait_continues_in_the_thread(open_store: OpenStore
     store = open_store(":memory:", durability="interval")
     topic = store.topic("t")
     locks = engine_of(store).locks
+
     with (
         kafkalite.serve(store, port=0) as server,
         WireClient(server.host, server.port) as client,
         WireClient(server.host, server.port) as other,
     ):
-        assert produce(client, "t", sent(b"0")).base_offset == 0
+        first = produce(client, "t", sent(b"0"))
+        assert first.base_offset == 0
+
         if obstacle == "a change of durability":
             store.alter(durability="commit")
         with held_by_thread(locks.write if obstacle == "the write lock" else locks.flush):
@@ -30,6 +33,7 @@ def test_an_append_that_would_wait_continues_in_the_thread(open_store: OpenStore
                 count = server.request_count
                 (client if value == b"1" else other).send(PRODUCE, produce_request("t", sent(value)), BY_NAME)
                 until(lambda count=count: server.request_count > count)
+
         responses = [
             connection.receive(PRODUCE, BY_NAME).responses[0].partition_responses[0] for connection in (client, other)
         ]

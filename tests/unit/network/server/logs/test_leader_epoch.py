@@ -39,18 +39,22 @@ def test_an_epoch_ends_where_the_store_was_recovered(
     before.topic("empty")
     abandon(before)
     reboot(monkeypatch)
+
     store = open_store(tmp_path / "s.klite")
     store.topic("t").append(b"three")
+
     with serve(store, port=0) as server, WireClient(server.host, server.port) as client:
         (_, described) = client.call(METADATA, MetadataRequest(topics=None)).topics
         now = described.partitions[0].leader_epoch
         assert now > 0
+
         assert end_of(client, 0) == (0, 0, 2)
         assert end_of(client, now, now) == (0, now, 3)
         assert end_of(client, 0, topic="empty") == (0, 0, 0)
         assert end_of(client, 0, current=0) == (74, -1, -1)
         assert end_of(client, now + 1) == (0, -1, -1)
         assert end_of(client, 0, topic="missing") == (3, -1, -1)
+
         request_partition = ListOffsetsPartition(partition_index=0, current_leader_epoch=0, timestamp=-1)
         request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name="t", partitions=[request_partition])])
         assert client.call(LIST_OFFSETS, request).topics[0].partitions[0].error_code == 74

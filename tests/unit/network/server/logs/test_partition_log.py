@@ -162,6 +162,7 @@ def test_each_batch_has_its_own_outcome(store: kafkalite.Store, logs: PartitionL
     store.topic("gone")
     gone = state(store, "gone")
     store.delete_topic("gone")
+
     outcomes = logs.append(
         [
             ProducedBatch(state(store), 0, sent(b"a")),
@@ -175,6 +176,7 @@ def test_each_batch_has_its_own_outcome(store: kafkalite.Store, logs: PartitionL
             ProducedBatch(state(store), 1, sent(b"f")),
         ]
     )
+
     assert [
         outcome if isinstance(outcome, Appended) else (type(outcome), code_of(outcome)) for outcome in outcomes
     ] == [
@@ -211,20 +213,25 @@ def test_a_producer_may_retry_after_a_power_cut(tmp_path: Path, monkeypatch: pyt
     store = kafkalite.connect(path)
     store.topic("t", partitions=2)
     logs = PartitionLogs(engine_of(store))
-    assert append(logs, store, *map(numbered, range(6))) == [Appended(number) for number in range(6)]
+    outcomes = append(logs, store, *map(numbered, range(6)))
+    assert outcomes == [Appended(number) for number in range(6)]
+
     abandon(store)
     reboot(monkeypatch)
+
     with kafkalite.connect(path) as store:
         logs = PartitionLogs(engine_of(store))
         outcomes = append(logs, store, numbered(5), numbered(1), numbered(0), numbered(7), numbered(6))
         codes = [outcome if isinstance(outcome, Appended) else outcome.code for outcome in outcomes]
         assert codes == [Appended(5), Appended(1), 45, 45, Appended(6)]
+
         outcomes = append(logs, store, numbered(3, epoch=1), numbered(0, epoch=1), numbered(7))
         assert [outcome if isinstance(outcome, Appended) else outcome.code for outcome in outcomes] == [
             45,
             Appended(7),
             47,
         ]
+
         assert [record.value for record in store.topic("t").read(0)] == [b"%d" % n for n in (0, 1, 2, 3, 4, 5, 6, 0)]
         assert store.check().ok
 

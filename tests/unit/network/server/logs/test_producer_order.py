@@ -107,7 +107,7 @@ def test_no_batch_overtakes_an_invalid_one(store: kafkalite.Store) -> None:
             error_codes = codes(store, logs, refused[kind], second, name=name)
         else:
             error_codes = codes(store, logs, refused[kind], name=name) + codes(store, logs, second, name=name)
-        assert bool(error_codes[0]) is True
+        assert error_codes[0]
         assert error_codes[1] == OUT_OF_ORDER
         assert codes(store, logs, first, second, name=name) == [0, 0]
         assert stored(store, name) == [0, 1]

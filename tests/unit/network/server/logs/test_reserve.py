@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real_time]
 def store(request: pytest.FixtureRequest, open_store: OpenStore) -> Iterator[kafkalite.Store]:
     full = open_store(":memory:", max_store_bytes=BOUND)
     jobs = full.topic("jobs")
-    _ = full.topic("dead")
+    full.topic("dead")
     fill(lambda _: jobs.append(VALUE))
     if request.param == "local":
         yield full

@@ -145,6 +145,7 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
     store.topic("secret").append(b"1")
     store.topic("secret-to-go")
     store.admin.add_acls(granted("ALL", "GROUP"), Acl("User:ANONYMOUS", "ALL", "TOPIC", "t"))
+
     with (
         store.consumer_group("g", ["secret"]) as member,
         store.consumer_group("waiting", [re.compile("t"), "secret-to-go"]),
@@ -153,6 +154,7 @@ def test_a_group_does_not_reveal_its_topics(store: kafkalite.Store, client: Wire
         store.delete_topic("secret-to-go")
         for consumer in (member, worker):
             consumer.poll(timeout=0)
+
         groups = ["g", "waiting", "s"]
         for api, request in [
             (DESCRIBE_GROUPS, DescribeGroupsRequest(groups=groups)),

@@ -50,7 +50,8 @@ class Simulated:
 
     def wait_ms(self, at: float, size: int, quotas: Any, user: str = "bob", client_id: str = "app") -> int:
         """How long a client waits that produces so many bytes at this time, in seconds."""
-        self.seconds, self.known.quotas = at, {entity: {PRODUCER: rate} for entity, rate in quotas.items()}
+        self.seconds = at
+        self.known.quotas = {entity: {PRODUCER: rate} for entity, rate in quotas.items()}
         return self.throttle.wait_ms(PRODUCER, user, client_id, size)
 
 
