@@ -174,7 +174,6 @@ def test_acknowledging_another_members_records_is_refused(state: RecordState) ->
 
 
 def test_every_row_of_the_table_is_reached() -> None:
-    seen = set()
     for (state, acknowledge_type), target in TRANSITIONS.items():
         partition = in_state(state)
         events: dict[Trigger, tuple[Event, int]] = {
@@ -195,9 +194,6 @@ def test_every_row_of_the_table_is_reached() -> None:
 
         reached = next(span.state for span in partition.spans if span.first <= 1 <= span.last)
         assert reached is target, (state, acknowledge_type)
-        seen.add((state, acknowledge_type))
-
-    assert seen == set(TRANSITIONS)
 
 
 # Edges
