@@ -459,7 +459,7 @@ class Follower:
 
         # The cheapest source is the key index. `TopicSettingsError` means that it was turned off meanwhile.
         partition, start, end = self._current_ranges[-1]
-        key_range = KeyRange(self._key, lambda _: partition, start, end)
+        key_range = KeyRange(self._key, partition_of=lambda _: partition, start=start, end=end)
         if self.source.topic.settings["key_index"] and len(self._current_ranges) == 1:
             with suppress(errors.TopicSettingsError):
                 return KeyReader(self._backend, self.source, key_range)

@@ -33,7 +33,7 @@ class KeyReader:
         self._pending, self.page = deque(page.records), page
 
     def _fetch_page(self, partition: int, start: int, end: int) -> None:
-        key_range = KeyRange(self.key, lambda _: partition, start, end)
+        key_range = KeyRange(self.key, partition_of=lambda _: partition, start=start, end=end)
         self._set_page(self._backend.history(self._source, key_range))
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:  # noqa: ARG002  (it never waits)

@@ -117,7 +117,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self._try_lookup = self._backend.try_lookup
         self._topic_source = Source(state, key, value)
         self._encoder: TopicEncoder[K, V] = TopicEncoder(
-            state, key, value, partial(_refresh_state, self._backend), is_remote=self._backend.is_remote
+            state, key, value, current=partial(_refresh_state, self._backend), is_remote=self._backend.is_remote
         )
 
     def __repr__(self) -> str:
@@ -825,7 +825,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         (offsets,) = source.ranges
         start_offset = None if start == "earliest" else offsets.start
         end_offset = None if until == "end" else offsets.end
-        key_range = KeyRange(source.only_key, lambda _: offsets.partition, start_offset, end_offset)
+        key_range = KeyRange(
+            source.only_key, partition_of=lambda _: offsets.partition, start=start_offset, end=end_offset
+        )
         history = KeyReader(self._backend, source, key_range)
 
         if until == "end":
@@ -1094,7 +1096,9 @@ def transaction_encoder_of(topic: object, handle: Handle, deadline: Deadline) ->
     state = calls.within(deadline, backend.topics.get, topic.name)
     if state.topic_id != topic._state.topic_id:
         raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
-    encoder = TopicEncoder(state, topic.key_serde, topic.value_serde, partial(_refresh_state, backend), is_remote=True)
+    encoder = TopicEncoder(
+        state, topic.key_serde, topic.value_serde, current=partial(_refresh_state, backend), is_remote=True
+    )
     encoder.is_intercepted = topic._encoder.is_intercepted
     return handle.adopted_encoders.add(topic._encoder, encoder)
 

@@ -235,21 +235,23 @@ class Uploader:
                 if deadline.passed() or self._current_role() != self._role:
                     return
 
-    def _resume(self) -> Exception | None:
-        """Read the bucket, and return the error. The next step would meet it again."""
+    def _first_contact(self) -> Exception | None:
+        """Contact the bucket once, so that `start` can report a wrong configuration. Return the error, if any."""
         try:
             with self._stepping:
-                if not self._engine.replica.id:
-                    self._shipper.resume()
-                else:
+                is_replica = bool(self._engine.replica.id)
+                if is_replica:
+                    # Only the leader uploads. This host may not be the leader, so it only tests the bucket.
                     with contextlib.suppress(AuthenticationError):  # a host keeps running, and its leader retries
                         self._bucket.check_conditional_writes()
+                else:
+                    self._shipper.resume()
         except Exception as error:  # noqa: BLE001  (`start` decides)
             return error
         return None
 
     def _run(self, first_answer: Future[Exception | None]) -> None:
-        first_answer.set_result(self._resume())
+        first_answer.set_result(self._first_contact())
         self._follow()
         if self._shipper.is_untried:
             # Without this, the store would report the lag of a mistyped URL forever.

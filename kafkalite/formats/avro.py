@@ -113,18 +113,21 @@ def bounded(document: Any) -> Any:
 def _parts(document: Any) -> list[tuple[Any, int]]:
     """Return the types and fields of a schema's JSON, each with an upper bound for the length of its namespace."""
     parts = [(document, 0)]
-    for part, length in parts:  # the list grows while the loop runs
+    for part, namespace_length in parts:  # the list grows while the loop runs
         if isinstance(part, list):
-            parts += [(item, length) for item in part]
+            parts += [(item, namespace_length) for item in part]
         elif isinstance(part, dict):
             name = part.get("name")
             namespace = part.get("namespace")
-            inner = length
+            inner_namespace_length = namespace_length
             if isinstance(namespace, str):
-                inner = max(inner, len(namespace))
+                inner_namespace_length = max(inner_namespace_length, len(namespace))
             if isinstance(name, str):
-                inner = max(inner, name.rfind("."))
-            parts += [(part[key], inner) for key in ("type", "fields", "items", "values") if key in part]
+                # In a full name, the namespace precedes the last dot.
+                inner_namespace_length = max(inner_namespace_length, name.rfind("."))
+            parts += [
+                (part[key], inner_namespace_length) for key in ("type", "fields", "items", "values") if key in part
+            ]
     return parts
 
 

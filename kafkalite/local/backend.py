@@ -227,7 +227,7 @@ class LocalTopics:
             # `build` passes that last piece of work as `also`. The encoder only maps keys to partitions, so that
             # `build` can refuse a key that is in the wrong one.
             encoder = TopicEncoder(topic, resolve_key(None), resolve(None), self.current)
-            build(self._engine, topic, encoder.partition_of, lambda also: alter(also=also))
+            build(self._engine, topic, encoder.partition_of, switch_on=lambda also: alter(also=also))
         else:
             alter()
 

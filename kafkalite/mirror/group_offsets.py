@@ -7,7 +7,7 @@ the meantime. The offsets in a merged topic are not mirrored: a group would skip
 A share group's start offset is that of its first unfinished record. The rest of its state is not mirrored, so the
 records after that offset are delivered in the target even if they are finished in the source.
 
-A topic is *merged* if a partition of its copy receives several source partitions.
+A topic is *merged* if its copy has other sources or fewer partitions, so that several partitions may share one.
 """
 
 from collections.abc import Iterable, Mapping

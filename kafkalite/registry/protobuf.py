@@ -68,7 +68,7 @@ def _common_fields(reader: Any, writer: Any) -> list[tuple[Any, Any]]:
 
 
 def _compare_messages(reader: Any, writer: Any) -> Iterator[str]:
-    """Yield the differences between two message descriptors. `difference` compares the types of their fields."""
+    """Yield the differences between two message descriptors. `difference` descends into their message fields."""
     fields = reader.fields_by_number
     written = writer.fields_by_number
     for field in reader.fields:

@@ -2,7 +2,8 @@
 
 An `Operation` is one atomic commit: batches for any number of logs. The journal stores each batch in a *frame*, whose
 checksum, the *chain*, also covers that of the frame before it. A *position* is a byte address in the journal, and the
-*tail* is the position where it ends. The *era* counts the rebuilds of the store, and is the batches' leader epoch.
+*tail* is the position where it ends. The *era* grows with each rebuild after a crash, or in a replicated store with
+each new leader. It is the batches' leader epoch.
 
 Threads queue their operations. The thread that gets WRITE, the lock for the index's write transactions, appends all
 that are queued as a *group*, in one LMDB transaction:

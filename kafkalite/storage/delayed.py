@@ -255,7 +255,7 @@ def deliver(snapshot: Snapshot, journal: Journal, queue: bytes, now_ms: int) -> 
     appends = appends_of([(key, None) for key, _ in rows])
 
     # The records are serialized already, and the topic's state is current, so the encoder only partitions and seals.
-    encoder = TopicEncoder(topic, resolve_key(None), resolve(None), lambda state: state)
+    encoder = TopicEncoder(topic, resolve_key(None), resolve(None), current=lambda state: state)
     by_partition: dict[int, list[Scheduled]] = {}
     retention_ms = topic.retention_ms
     for key, value in rows:

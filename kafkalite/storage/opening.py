@@ -596,7 +596,14 @@ def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any
     era = 0
     durable = header.start
     head, chain = frame.encode_batch(
-        batch, catalog.CATALOG_LOG, base_offset, era, frame.COMMIT, durable, header.checksum, header.start
+        batch,
+        catalog.CATALOG_LOG,
+        base_offset,
+        leader_epoch=era,
+        flags=frame.COMMIT,
+        durable=durable,
+        previous=header.checksum,
+        position=header.start,
     )
 
     size = frame.padded_size(batch.size)

@@ -3,7 +3,7 @@
 Each duty has a thread of its own, because any call to the store can block for long.
 
 A *job* is a call that a worker has in flight. Its *block* is the part that runs the task's code, and can be canceled.
-The stored entry `INTERRUPTIONS` changes whenever any task is canceled or taken from its worker.
+The stored entry `INTERRUPTIONS` changes whenever a running task is canceled or taken from its worker.
 """
 
 import threading

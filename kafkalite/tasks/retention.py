@@ -146,13 +146,14 @@ def _bytes_to_free(topics: TaskTopics) -> float:
 
 
 def _oldest_results(topics: TaskTopics, target_bytes: float) -> tuple[list[Record[bytes, Any]], int]:
-    """Return results until they have this size together with their arguments, and the size that they have."""
+    """Return the oldest successful results that, with their arguments, reach `target_bytes`, and their size."""
     records = []
     size = 0
     for record in topics.results["SUCCESSFUL"].read(0):
         records.append(record)
         size += len(record.value or b"")
         if _state_in(record).schedule_id is not None:
+            # Only then do its arguments have a record of their own.
             arguments = topics.arguments.get(record.key, partition=0)
             size += 0 if arguments is None else len(arguments.value)
         if size >= target_bytes:

@@ -11,8 +11,8 @@ Its `Order` says which records may run, and keeps the positions. Only a single r
 The supervisor keeps the `History` of the records that have failed, so a partition can move to another worker while one
 waits for its retry. It has no history of other pools; `marks` tell of their crashes.
 
-A *mark* is metadata that is committed with an offset before its record runs, and that the next commit removes. A
-*burst* is a run with until="end". `ends` are the offsets at which it stops reading, and are None in any other run.
+A *mark* is metadata that is committed with an offset before certain records run (`marks`). The next commit removes it.
+A *burst* is a run with until="end". `ends` are the offsets at which it stops reading, and are None in any other run.
 """
 
 import logging

@@ -6,8 +6,8 @@ not: a handler may hold the GIL for minutes.
 In a consumer group, the attempts of a record are in its `History`. A share group counts deliveries itself, so there the
 supervisor acknowledges the records of a worker that is about to be killed.
 
-Besides Kafka's ACCEPT, RELEASE and REJECT, there are two acknowledgements here. RETURN makes a record available without
-counting its delivery. EXCUSE leaves it locked, but keeps a crash of its owner from counting the delivery.
+This module uses two acknowledgements that Kafka lacks. RETURN makes a record available without counting its delivery.
+EXCUSE leaves it locked, but the delivery does not count if its owner dies or the lock expires.
 """
 
 import warnings

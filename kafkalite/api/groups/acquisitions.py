@@ -388,7 +388,9 @@ class Acquisitions:
             return False
         if may_have_records:
             return True
-        return self.member.wait(ends, deadline, lambda: self.is_stopped or self._is_closed, self.sleep)
+        return self.member.wait(
+            ends, deadline, is_stopping=lambda: self.is_stopped or self._is_closed, sleep=self.sleep
+        )
 
     def _flush_sends(self, deadline: Deadline) -> bool:
         """Wait briefly for the sends that hold back the acknowledgements. Return whether they are stored."""

@@ -1,6 +1,7 @@
 """`kafkalite info`: a store's layout, size and contents, and the processes that have it open.
 
-The *era* is the number of the period between two rebuilds after a crash. It is also the leader epoch.
+The *era* grows with each rebuild after a crash, or in a replicated store with each new leader. It is also the leader
+epoch.
 """
 
 import contextlib

@@ -163,7 +163,13 @@ def cancel(store: str, ids: Sequence[str], **filters: Any) -> None:
     _check_selection(ids, filters, ("READY", "RUNNING"), "canceled")
     statuses = filters["status"] or ("READY",)
     if_running = bool(ids) or "RUNNING" in statuses
-    _change(store, ids, filters | {"status": statuses}, partial(_cancel, if_running=if_running), "canceled")
+    _change(
+        store,
+        ids,
+        filters=filters | {"status": statuses},
+        change=partial(_cancel, if_running=if_running),
+        done="canceled",
+    )
 
 
 def _check_selection(ids: Sequence[str], filters: dict[str, Any], statuses: Sequence[Status], done: str) -> None:

@@ -666,17 +666,17 @@ class Host:
         leader = node.leader
         is_leading = leader is not None and leader.is_open and not leader.ended
 
-        def on_start(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
+        def set_forwarded_handler(answer: Callable[[ForwardedRequest], "Future[bytes]"]) -> None:
             node.forwarded_handler = answer if is_leading else None
 
         cluster = Replication(
-            is_leading,
-            lambda: _brokers(node),
-            node.forward,
-            on_start,
-            node.scrubber.verify_now,
-            lambda: _online(node),
-            do_nothing if leader is None else leader.verify_leadership,
+            is_leading=is_leading,
+            brokers=lambda: _brokers(node),
+            forward=node.forward,
+            on_start=set_forwarded_handler,
+            on_damage=node.scrubber.verify_now,
+            online_brokers=lambda: _online(node),
+            verify_leadership=do_nothing if leader is None else leader.verify_leadership,
         )
 
         tls = None if self._secret is None else self._secret.for_clients

@@ -152,11 +152,11 @@ class Leader:
         """Raise `NotLeaderError` or `NotEnoughReplicasError` if a commit could not be published now."""
         if self.ended:
             raise NotLeaderError(f"this host is no longer the leader: {self.ended}")
-        late = list(filter(self._is_silent, self.record.in_sync))
-        if not self.is_open or len(self.record.in_sync) - len(late) < MIN_IN_SYNC:
+        silent = list(filter(self._is_silent, self.record.in_sync))
+        if not self.is_open or len(self.record.in_sync) - len(silent) < MIN_IN_SYNC:
             raise NotEnoughReplicasError(
                 f"the in-sync replicas are {', '.join(self.record.in_sync)}, of which this leader cannot reach "
-                f"{', '.join(late) or 'all'}: at least {MIN_IN_SYNC} replicas must have each commit"
+                f"{', '.join(silent) or 'all'}: at least {MIN_IN_SYNC} replicas must have each commit"
             )
 
     def request_segment(self, sizes: Sequence[int]) -> int:

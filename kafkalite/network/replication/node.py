@@ -561,14 +561,14 @@ class ReplicationNode:
             self._follower.begin(proposed.epoch)
             self.leader = Leader(
                 self.engine,
-                self.copy,
-                self.others,
-                written,
-                self._follower.end,
-                published,
-                self._poll_now.set,
-                self.scrubber,
-                self.watchdog,
+                me=self.copy,
+                others=self.others,
+                stored=written,
+                end=self._follower.end,
+                published=published,
+                poll=self._poll_now.set,
+                scrubber=self.scrubber,
+                watchdog=self.watchdog,
             )
             self.record = self.leader.record
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open

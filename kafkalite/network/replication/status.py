@@ -86,7 +86,17 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
             problem = "not in sync"
 
         version = str(versions[name]) if answer else None
-        rows.append(HostStatus(name, role, in_sync, answer.get("epoch"), answer.get("published"), version, problem))
+        rows.append(
+            HostStatus(
+                host=name,
+                role=role,
+                in_sync=in_sync,
+                epoch=answer.get("epoch"),
+                published=answer.get("published"),
+                version=version,
+                problem=problem,
+            )
+        )
     return rows
 
 

@@ -108,7 +108,11 @@ class _Environment:
             release = disk.unlock_call(fd, FIRST_BYTE)
             record_holder = functools.partial(operator.setitem, holder, 0, disk.process_id())
             self._readers_lock = ProcessLock(
-                "index's reader", acquire, release, record_holder, lambda: processes.with_pid(holder[0])
+                "index's reader",
+                take=acquire,
+                release=release,
+                record_holder=record_holder,
+                holder=lambda: processes.with_pid(holder[0]),
             )
 
             file_id = hash64(repr(disk.identity(fd)).encode())

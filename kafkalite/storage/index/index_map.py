@@ -97,7 +97,7 @@ class IndexMap:
                     raise
 
     def _map(self, name: Path, length: int, read_only: bool, create: bool) -> lmdb.Environment:
-        """Open the LMDB environment for a file of `length` bytes. It never flushes: the journal can rebuild it."""
+        """Open the LMDB environment for a file of `length` bytes. Commits do not flush: the journal can rebuild it."""
         # Windows cannot map a read-only file beyond its end.
         map_size = length if read_only else max(length, MIN_SIZE)
         return open_environment(

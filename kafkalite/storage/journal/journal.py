@@ -131,7 +131,9 @@ class Journal:
         """
         if number is None:
             number = segment.number_of(tail) + 1
-        return Header(self.store_id, number, size, era, clock.now_ms(), tail, chain)
+        return Header(
+            self.store_id, number, size, era, created_ms=clock.now_ms(), predecessor=tail, predecessor_chain=chain
+        )
 
     def flush(self, start: int, end: int) -> None:
         """Return when all of [start, end) is on disk; raises OSError if the flush fails."""

@@ -382,7 +382,14 @@ class _Builder:
                 flags |= frame.COMMIT
 
             head, self._chain = frame.encode_batch(
-                entry.batch, entry.log_id, entry.base_offset, epoch, flags, durable, self._chain, self._tail
+                entry.batch,
+                entry.log_id,
+                entry.base_offset,
+                leader_epoch=epoch,
+                flags=flags,
+                durable=durable,
+                previous=self._chain,
+                position=self._tail,
             )
             buffers += (head, entry.batch.payload, frame.PADDING[entry.batch.size % frame.ALIGNMENT])
             self._tail += frame.padded_size(entry.batch.size)

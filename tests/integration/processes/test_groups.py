@@ -181,9 +181,8 @@ def test_a_stopped_member_is_fenced_and_comes_back(fork: Fork, board: Board, scr
     until(lambda: len({(line.partition, line.offset) for line in handled(log)}) == 800, "all is handled")
     back_at = len(handled(log))
     board[FIRST_MEMBER] = board[FIRST_MEMBER + 1] = 1
-    outcomes = results([stopped, other])
+    results([stopped, other])  # This raises if a member has failed.
 
-    assert outcomes
     assert back_at >= 800
     repeats = assert_all_handled(handled(log), dict.fromkeys(range(PARTITIONS), 100), deaths=3)
     print(f"{repeats.total() - 800} repeats of one fencing")

@@ -13,7 +13,7 @@ BEFORE_PAGES_THAT_NOBODY_MAY_READ = """
 import mmap, sys
 from kafkalite.system import disk
 maps = []
-for _ in range(50):  # one below the other: after each of the first kind lies one of the second
+for _ in range(50):  # Maps are placed downward, so an unreadable page follows each readable map.
     maps.append((mmap.mmap(-1, 4 * mmap.PAGESIZE), mmap.mmap(-1, mmap.PAGESIZE, prot=0)))
 assert [disk.find(memoryview(data), b"klfr", 0) for data, _ in maps] == [-1] * 50
 """

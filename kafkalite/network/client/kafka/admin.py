@@ -285,13 +285,13 @@ def _acl(binding: Any) -> Acl | None:
     if not kinds or binding.operation.name not in get_args(model.AclOperation):
         return None
     return Acl(
-        binding.principal,
-        binding.operation.name,
-        kinds[0],
-        binding.name,
-        binding.resource_pattern_type.name,
-        binding.host,
-        binding.permission_type.name,
+        principal=binding.principal,
+        operation=binding.operation.name,
+        resource_type=kinds[0],
+        resource_name=binding.name,
+        pattern_type=binding.resource_pattern_type.name,
+        host=binding.host,
+        permission=binding.permission_type.name,
     )
 
 
@@ -328,28 +328,46 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
             if offset is not None:
                 lag = max(0, end - offset)
                 text = metadata.get(key, "")
-            partition = GroupPartition(name, number, owners.get(key), offset, end, lag, None, start, text)
+            partition = GroupPartition(
+                topic=name,
+                partition=number,
+                owner=owners.get(key),
+                committed=offset,
+                end=end,
+                lag=lag,
+                in_flight=None,
+                start=start,
+                metadata=text,
+            )
             failed_attempts, error = retry_note.decode(text)
             partitions.append(partition._replace(failed_attempts=failed_attempts, error=error))
 
     state = group.state.name.capitalize()
     kind: Literal["Consumer", "Classic"] = "Consumer" if group.type.name.capitalize() == "Consumer" else "Classic"
-    return GroupInfo(group.group_id, state, NO_EPOCH, group.partition_assignor, members, tuple(partitions), kind)
+    return GroupInfo(
+        group_id=group.group_id,
+        state=state,
+        epoch=NO_EPOCH,
+        assignor=group.partition_assignor,
+        members=members,
+        partitions=tuple(partitions),
+        type=kind,
+    )
 
 
 def _member(member: Any) -> GroupMember:
-    """Convert the library's description of a member. Its target assignment is reported as the current one."""
+    """Convert the library's description of a member. Its current assignment is also reported as its target."""
     topic_partitions = tuple(
         sorted(
             model.TopicPartition(assigned.topic, assigned.partition) for assigned in member.assignment.topic_partitions
         )
     )
     return GroupMember(
-        member.member_id,
-        member.client_id,
-        member.host,
-        member.group_instance_id,
-        NO_EPOCH,
-        topic_partitions,
-        topic_partitions,
+        member_id=member.member_id,
+        client_id=member.client_id,
+        host=member.host,
+        instance_id=member.group_instance_id,
+        epoch=NO_EPOCH,
+        partitions=topic_partitions,
+        target=topic_partitions,
     )

@@ -22,6 +22,8 @@ class ServerAccess:
         return extensions.call(self._connection, RemoteAccess.policy, known_epoch)
 
     def is_password(self, name: str, password: str) -> bool:
+        """Return whether this is the user's password, by logging in to the leader with it."""
+        # These checks test only the form of the name and the password.
         try:
             check_user_name(name)
             check_password(name, password)

@@ -188,7 +188,9 @@ async def _wait_for_change(broker: Broker, result: _ReadResult, deadline: Deadli
         logs = ends if grown is None else filter(ends.__contains__, grown)
         return any(snapshot.high_watermark(log_id) != ends[log_id] for log_id in logs)
 
-    await broker.wait_for_change(Interest(ends), result.positions, lambda: broker.engine.read(has_changed), deadline)
+    await broker.wait_for_change(
+        Interest(ends), since=result.positions, has_changed=lambda: broker.engine.read(has_changed), deadline=deadline
+    )
 
 
 def _response(partition: int, outcome: FetchedPartition | int, request: FetchRequest) -> PartitionData:

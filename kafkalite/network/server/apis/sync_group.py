@@ -25,13 +25,13 @@ async def sync_group(request: SyncGroupRequest, call: Call) -> SyncGroupResponse
         if call.version >= FIRST_WITH_PROTOCOL and None in (request.protocol_type, request.protocol_name):
             raise RefusalError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "the protocol is missing: send its type and name")
         return ClassicSync(
-            answer,
-            request.member_id,
-            request.generation_id,
-            assignments,
-            request.group_instance_id,
-            request.protocol_type,
-            request.protocol_name,
+            request=answer,
+            member_id=request.member_id,
+            generation=request.generation_id,
+            assignments=assignments,
+            instance_id=request.group_instance_id,
+            protocol_type=request.protocol_type,
+            protocol=request.protocol_name,
         )
 
     try:

@@ -212,7 +212,12 @@ class ClassicGroups:
         check_group_id(group_id, may_be_empty=write is None)
         if write is not None and not member_id and generation < 0 and instance_id is None:
             return commit(
-                self._engine, group_id, offsets, ErrorCode.NONE, partial(_refuse_share_group, group_id), write
+                self._engine,
+                group_id,
+                offsets,
+                ErrorCode.NONE,
+                check=partial(_refuse_share_group, group_id),
+                write=write,
             )
 
         group = self.get(group_id)
@@ -221,7 +226,7 @@ class ClassicGroups:
             group.step(ClassicHeartbeat(None, member_id, generation, instance_id), clock.boot_ms())
         elif write is not None and code is ErrorCode.REBALANCE_IN_PROGRESS:
             code = ErrorCode.NONE  # its generation is the current one
-        return commit(self._engine, group_id, offsets, code, partial(self._refuse_commit, group_id), write)
+        return commit(self._engine, group_id, offsets, code, check=partial(self._refuse_commit, group_id), write=write)
 
     def _record(self, group: ClassicGroup) -> ErrorCode:
         """Record a group, unless another type of group has taken its id. Return the code for its members."""

@@ -122,15 +122,15 @@ class ClassicGroup:
         group.leader = record.leader
         group.members = {
             member.member_id: ClassicGroupMember(
-                member.member_id,
-                member.group_instance_id,
-                member.client_id,
-                member.client_host,
-                (AssignmentProtocol(record.protocol or "", member.subscription),),
-                member.session_timeout_ms,
-                member.rebalance_timeout_ms,
-                now_ms + member.session_timeout_ms,
-                member.assignment,
+                member_id=member.member_id,
+                instance_id=member.group_instance_id,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                protocols=(AssignmentProtocol(record.protocol or "", member.subscription),),
+                session_timeout_ms=member.session_timeout_ms,
+                rebalance_timeout_ms=member.rebalance_timeout_ms,
+                deadline_ms=now_ms + member.session_timeout_ms,
+                assignment=member.assignment,
             )
             for member in record.members
         }
@@ -509,12 +509,12 @@ class ClassicGroup:
         return JoinResult(
             request,
             ErrorCode.NONE,
-            member.member_id,
-            self.generation,
-            self.protocol_type,
-            self.protocol,
-            self.leader or "",
-            described,
+            member_id=member.member_id,
+            generation=self.generation,
+            protocol_type=self.protocol_type,
+            protocol=self.protocol,
+            leader=self.leader or "",
+            members=described,
         )
 
     def _send_assignments(self) -> None:

@@ -703,7 +703,9 @@ class ConsumerGroups:
         """Like `ClassicGroups.commit`. Producers and classic members expect a different code for a stale epoch."""
         client = self._clients[group_id, member_id]
         code = ErrorCode.NONE if client.may_commit(epoch, offsets) else ErrorCode.STALE_MEMBER_EPOCH
-        codes = commit(self._engine, group_id, offsets, code, partial(self._refuse_foreign, client, offsets), write)
+        codes = commit(
+            self._engine, group_id, offsets, code, check=partial(self._refuse_foreign, client, offsets), write=write
+        )
         if write is not None or client.classic is not None:
             for topic_partition, partition_code in codes.items():
                 if partition_code is ErrorCode.STALE_MEMBER_EPOCH:

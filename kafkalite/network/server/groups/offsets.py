@@ -58,7 +58,10 @@ def commit(
             accepted[topic_partition] = committed
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        """Return the appends to commit; this runs under the write lock. Unchanged offsets are omitted."""
+        """Return the appends to commit, under the write lock.
+
+        Outside a transaction, an unchanged offset is omitted until its renewal is due.
+        """
         check(snapshot)
         records = offset_records(snapshot, group_id, accepted)
         if write is not None:

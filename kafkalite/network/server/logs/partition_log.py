@@ -306,31 +306,34 @@ class PartitionLogs:
         With `reads_committed` a partition ends at its last stable offset, before the first transaction that is open.
         """
         outcomes: list[FetchedPartition | KafkaliteError] = []
-        size = count = last_batch_bytes = 0
+        total_bytes = 0
+        stored_batch_count = 0
+        last_batch_bytes = 0
         try:
-            at_end = self._engine.read(self._unchanged, ranges)
+            at_end = self._engine.read(self._cached_ends, ranges)
         except KafkaliteError:  # each partition reports it
             at_end = [None] * len(ranges)
 
         for fetch_range, cached in zip(ranges, at_end, strict=True):
             if cached is not None and cached.high_watermark == fetch_range.offset:
+                # The client is at the end of a partition that has not changed, so the earlier empty result still holds.
                 outcomes.append(cached)
                 continue
 
-            free_bytes = min(fetch_range.max_bytes, max_bytes - size)
+            free_bytes = min(fetch_range.max_bytes, max_bytes - total_bytes)
             if fetch_range.decompresses and free_bytes < last_batch_bytes:
                 # Otherwise each further partition would decompress a batch, only to find that it does not fit.
                 free_bytes = 0
-            room = _FetchBudget(free_bytes, MAX_FETCHED_BATCHES - count, is_first=not size)
+            room = _FetchBudget(free_bytes, MAX_FETCHED_BATCHES - stored_batch_count, is_first=total_bytes == 0)
             outcome = _outcome(self._fetch, fetch_range, room, reads_committed)
             outcomes.append(outcome)
             if isinstance(outcome, FetchedPartition) and outcome.batches:
                 last_batch_bytes = len(outcome.batches[-1])
-                size += sum(map(len, outcome.batches))
-                count += len(outcome.batches) + outcome.joined
+                total_bytes += sum(map(len, outcome.batches))
+                stored_batch_count += len(outcome.batches) + outcome.joined
         return outcomes
 
-    def _unchanged(self, snapshot: Snapshot, ranges: Sequence[FetchRange]) -> list[FetchedPartition | None]:
+    def _cached_ends(self, snapshot: Snapshot, ranges: Sequence[FetchRange]) -> list[FetchedPartition | None]:
         """Return what an earlier fetch found at the end of each partition, or None if it may have changed since."""
         at_end = self._at_end
         changed_log_ids = self._changes.take(snapshot.positions, len(at_end))
