@@ -39,7 +39,7 @@ from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from kafkalite import interrupts
-from kafkalite.errors import InterruptedCallError
+from kafkalite.errors import DeliveryError, InterruptedCallError, KafkaTimeoutError, StoreFailedError
 from kafkalite.noop import do_nothing
 from kafkalite.scalars import plain_arguments
 from kafkalite.system import background, clock, disk
@@ -509,12 +509,20 @@ def leaked(resource: object, close: Action | None, *, warns: bool = True) -> Non
         warnings.warn(message, ResourceWarning, source=resource, stacklevel=3)
 
 
+def _close_at_exit(resource: Closable) -> None:
+    """Close a store, and print the error if records may be lost. No caller is left that could catch it."""
+    try:
+        resource.close()
+    except (DeliveryError, KafkaTimeoutError, StoreFailedError) as error:
+        sys.excepthook(type(error), error, error.__traceback__)
+
+
 @atexit.register
 def _close_all() -> None:
     notice_fork()
     for resource in list(closed_at_exit):
         with contextlib.suppress(Exception):
-            resource.close()
+            _close_at_exit(resource)
 
     # The background thread may be closing a store that was dropped just before the exit.
     background.finish(EXIT_TIMEOUT_SECONDS)

@@ -1,5 +1,7 @@
 """Integration tests that extend `tests/unit/api/test_producer.py`."""
 
+import subprocess
+import sys
 from collections.abc import Callable
 
 import pytest
@@ -40,3 +42,18 @@ raise SystemExit("mine")
     with procs.python(code, store.path if store.path.suffix else f"{store.path}/") as child:
         assert child.wait() == 1
     assert values(topic) == [b"v"]
+
+
+def test_records_that_fail_at_exit_are_reported(store: Store) -> None:
+    code = """
+import kafkalite, sys
+store = kafkalite.connect(sys.argv[1])
+producer = store.producer(linger_ms=3600000)
+producer.send(store.topic("t"), b"lost")
+store.delete_topic("t")
+"""
+    path = store.path if store.path.suffix else f"{store.path}/"
+
+    process = subprocess.run([sys.executable, "-c", code, path], capture_output=True, text=True, check=False)
+
+    assert "DeliveryError: 1 record was not committed" in process.stderr
