@@ -130,6 +130,7 @@ CAPABILITIES = {
     "special files": Capability("named pipes and sockets in the file system", lambda: hasattr(os, "mkfifo")),
     "holes": Capability("holes in files", _punches_holes),
     "loopbacks": Capability("other loopback addresses than 127.0.0.1", _has_loopback_addresses),
+    "tap": Capability("TAP network devices", lambda: Path("/dev/net/tun").exists()),
     "symlinks": Capability("symbolic links", _makes_symlinks),
 }
 IMPLIED_CAPABILITIES = {

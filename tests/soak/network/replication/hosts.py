@@ -40,8 +40,8 @@ KAFKALITE = [sys.executable, "-m", "kafkalite"]
 class Hosts:
     """The processes, by name. A host that has a clock rate runs as a `skewed_host`."""
 
-    def __init__(self, clock_rates: Mapping[str, float] | None = None) -> None:
-        network.create()
+    def __init__(self, clock_rates: Mapping[str, float] | None = None, *, round_trip_ms: int = 0) -> None:
+        network.create(round_trip_ms)
         self.directory = Path.cwd()
         secret = self.directory / "cluster.pem"
         make_secret(str(secret), [ADDRESSES[name] for name in NAMES])

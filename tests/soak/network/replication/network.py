@@ -6,21 +6,42 @@
 
 The bridge drops packets, as a switch would, so a sender gets no error. It is in the private namespaces that
 `run_isolated` creates, and everything disappears with them.
+
+A host's link is a veth pair. A link with a delay is a pair of TAP devices instead, which `delay_line` connects.
 """
 
+import fcntl
 import json
 import os
+import struct
 import subprocess
 import sys
 import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from tests.soak.network.replication import delay_line
+
 NAMES = "abc"
 CLIENTS = "clients"
 ADDRESSES = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3", CLIENTS: "10.0.0.254"}
 REPLICATION_PORT = 9093
 NEEDS = ("root", "unshare", "nsenter", "mount", "ip", "tc", "nft", "etcd", "openssl")
+
+# These are from Linux's if_tun.h.
+TUNSETIFF = 0x400454CA
+IFF_TAP = 0x0002
+IFF_NO_PI = 0x1000
+
+TIME_CONNECTIONS = """
+import socket, sys, time
+for _ in range(5):
+    with socket.socket() as client:
+        start = time.monotonic()
+        client.connect_ex((sys.argv[1], 1))
+        print(time.monotonic() - start)
+"""
+"""A program that prints how many seconds a host takes to refuse a connection, which is one round trip."""
 
 
 def run_isolated(module: str, directory: Path, *arguments: object) -> None:
@@ -41,23 +62,58 @@ def _run(command: str, host: str = "") -> str:
     return subprocess.check_output([*(inside(host) if host else ()), *command.split()], text=True)
 
 
-def create() -> None:
+def create(round_trip_ms: int = 0) -> None:
+    """Create the network. `round_trip_ms` applies between two hosts, and half of it between a client and a host."""
     assert os.getpid() == 1, "this needs the namespaces of `run_isolated`"
     _run("mount -t tmpfs tmpfs /run")
     _run("ip link set lo up")
     _run("ip link add bridge0 up type bridge")
     _run(f"ip address add {ADDRESSES[CLIENTS]}/24 dev bridge0")
+
     for name in NAMES:
         _run(f"ip netns add {name}")
-        _run(f"ip link add to-{name} up master bridge0 type veth peer name eth0 netns {name}")
+    if round_trip_ms:
+        _add_delayed_links(round_trip_ms)
+    else:
+        for name in NAMES:
+            _run(f"ip link add to-{name} up master bridge0 type veth peer name eth0 netns {name}")
+    for name in NAMES:
         _run(f"ip address add {ADDRESSES[name]}/24 dev eth0", name)
         _run("ip link set eth0 up", name)
         _run("ip link set lo up", name)
+
     _run("nft add table bridge faults")
     for chain in ("blocked", "lossy"):
         _run(f"nft add chain bridge faults {chain}")
     for hook in ("input", "forward", "output"):
         _run(f"nft add chain bridge faults {hook} {{ type filter hook {hook} priority 0; jump blocked; jump lossy; }}")
+
+
+def _add_delayed_links(round_trip_ms: int) -> None:
+    descriptors = []
+    for name in NAMES:
+        descriptors += [_create_tap(f"to-{name}"), _create_tap(f"from-{name}")]
+        _run(f"ip link set to-{name} up master bridge0")
+        _run(f"ip link set from-{name} netns {name} name eth0")
+
+    # A round trip between two hosts crosses each of their two links twice.
+    delay_s = round_trip_ms / 4 / 1000
+    command = [sys.executable, delay_line.__file__, str(delay_s), *map(str, descriptors)]
+    subprocess.Popen(command, pass_fds=descriptors)  # It ends with the namespaces.
+
+
+def _create_tap(device: str) -> int:
+    """Create a TAP device, and return the file descriptor that reads and writes its frames."""
+    descriptor = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(descriptor, TUNSETIFF, struct.pack("16sH22x", device.encode(), IFF_TAP | IFF_NO_PI))
+    return descriptor
+
+
+def measure_round_trip_ms(source: str, target: str) -> float:
+    """Return the shortest of several round trips between two hosts."""
+    command = [*inside(source), sys.executable, "-c", TIME_CONNECTIONS, ADDRESSES[target]]
+    durations_s = subprocess.check_output(command, text=True).split()
+    return 1000 * min(map(float, durations_s))
 
 
 def block(links: Iterable[tuple[str, str]], port: int | None = None) -> None:

@@ -1,4 +1,4 @@
-"""A cluster on a bad network stays correct and available; see `partitions` and `broken_copy`.
+"""A cluster on a bad network stays correct and available; see `partitions`, `broken_copy` and `round_trips`.
 
 KAFKALITE_NETWORK_FAULTS sets the number of faults (100), KAFKALITE_NETWORK_KINDS limits them to some kinds, as in
 "bridge flapping", and KAFKALITE_COPY_MB sets the size of the store that is copied (2000). The bound on a pause is a
@@ -41,6 +41,16 @@ def test_appends_resume_and_nothing_is_lost_repeated_or_stale(
 def test_a_copy_resumes_after_its_link_breaks(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with capfd.disabled():
         run_isolated("broken_copy", tmp_path, COPY_MB)
+
+
+@pytest.mark.needs(*NEEDS, "tap")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("round_trip_ms", "fault"), [(2, "cut_off"), (30, "kill"), (100, "cut_off")])
+def test_a_failover_between_distant_hosts_loses_and_repeats_nothing(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], round_trip_ms: int, fault: str
+) -> None:
+    with capfd.disabled():
+        run_isolated("round_trips", tmp_path, round_trip_ms, fault)
 
 
 def test_the_checks_notice_each_violation() -> None:
