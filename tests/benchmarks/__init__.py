@@ -1,5 +1,6 @@
 """Benchmarks against comparable packages and the machine's limits: `python -m tests.benchmarks`.
 
+- `overview`: the README's table, in one run with SQLite, Redis and huey, whose programs are in `overview_systems`
 - `peers`: SQLite, LMDB, persist-queue, Redis Streams and the bare machine, each used as its documentation recommends
 - `experiments`: what is measured, and how
 - `appends`: single appends compared with SQLite, from 1 and from 16 processes, and the time until the first one
@@ -7,6 +8,6 @@
 - `jobs`: worker pools, compared with huey and Celery, which `queues` sets up
 - `pipelines`: transactional pools compared with a handwritten loop and Quix Streams, and ordering by key
 - `server`, `replicas`: one broker and three, compared with Apache Kafka
-- `summary`: the chart and the README's table, from the tables of the benchmark page
+- `summary`: the chart and the README's table, from the table that `overview` has written into the benchmark page
 - `report`: the table, as text, as Markdown and as JSON
 """

@@ -78,7 +78,7 @@ class Outcome:
         self.rows.append([name, *cells, report.number(own / theirs) if own and theirs else report.NOTHING])
 
     def table(self) -> list[list[str]]:
-        return [["", "kafkalite", "SQLite", "kafkalite / SQLite"], *self.rows]
+        return [["Measurement", "kafkalite", "SQLite", "kafkalite / SQLite"], *self.rows]
 
     def notes(self) -> Iterator[str]:
         yield (

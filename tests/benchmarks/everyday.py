@@ -237,7 +237,7 @@ def redis_live_records(directory: Path) -> Iterator[Round]:
 
 class Application(NamedTuple):
     source: str
-    """The module `app`. It defines `enqueue`, `aenqueue`, `get_result` and `close` around a task."""
+    """The module `app`. It defines `close`, and around a task functions such as `enqueue` and `get_result`."""
     command: tuple[str, ...]
     """The arguments of `python` that run the command line."""
     worker_arguments: str
@@ -321,6 +321,20 @@ def start(application: Application, directory: Path, arguments: str) -> subproce
 
 
 @contextlib.contextmanager
+def workers(application: Application, directory: Path) -> Iterator[None]:
+    """Run the application's workers. They may still be starting when the block begins."""
+    with start(application, directory, application.worker_arguments) as pool:
+        try:
+            yield
+        finally:
+            pool.send_signal(signal.SIGINT)
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                pool.wait(PATIENCE_S)
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(pool.pid, signal.SIGKILL)
+
+
+@contextlib.contextmanager
 def enqueues(application: Application, directory: Path) -> Iterator[Round]:
     with loaded(application, directory) as app:
         yield partial(repeat, partial(app["enqueue"], 1, 2), ENQUEUES)
@@ -338,18 +352,11 @@ def round_trips(application: Application, directory: Path) -> Iterator[Round]:
         result = app["enqueue"](1, 2)
         assert app["get_result"](result, PATIENCE_S) == 3
 
-    with loaded(application, directory) as app, start(application, directory, application.worker_arguments) as pool:
-        try:
-            round_trip()
-            # The other worker may still be starting.
-            wait_until_idle(directory)
-            yield partial(repeat, round_trip, ROUND_TRIPS)
-        finally:
-            pool.send_signal(signal.SIGINT)
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                pool.wait(PATIENCE_S)
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(pool.pid, signal.SIGKILL)
+    with loaded(application, directory) as app, workers(application, directory):
+        round_trip()
+        # The other worker may still be starting.
+        wait_until_idle(directory)
+        yield partial(repeat, round_trip, ROUND_TRIPS)
 
 
 @contextlib.contextmanager

@@ -68,10 +68,10 @@ class Experiment:
     """Every round would find the same: one is enough."""
 
 
-def in_turns(measure: Callable[[type[Peer], Path, Effort], Sequence[float]]) -> Any:
-    """An experiment that measures one peer after the other."""
+def in_turns(measure: Callable[[type[Peer], Path, Any], object]) -> Any:
+    """An experiment that measures one peer after the other. It passes its `effort` on to `measure`."""
 
-    def measure_all(peers: Sequence[type[Peer]], directory: Path | None, effort: Effort) -> Mapping[type[Peer], Any]:
+    def measure_all(peers: Sequence[type[Peer]], directory: Path | None, effort: object) -> Mapping[type[Peer], Any]:
         figures = {}
         for peer in random.sample(peers, len(peers)):
             with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=directory) as place:

@@ -161,7 +161,7 @@ class Outcome:
         return [queue for queue in self.wanted if not queue.missing()]
 
     def table(self) -> list[list[str]]:
-        lines = [["", *(queue.name for queue in self.queues)]]
+        lines = [["Measurement", *(queue.name for queue in self.queues)]]
         for level in LEVELS:
             for index, row in enumerate(ROWS):
                 medians = (

@@ -72,7 +72,7 @@ class Outcome:
         self.workloads.setdefault(workload, {}).setdefault(program, []).append(sample)
 
     def table(self) -> list[list[str]]:
-        lines = [["", "records/s", "relative rate", "CPU µs per record"]]
+        lines = [["Workload and program", "records/s", "relative rate", "CPU µs per record"]]
         for workload, programs in self.workloads.items():
             baseline = None
             for program, samples in programs.items():

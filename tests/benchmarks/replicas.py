@@ -257,7 +257,7 @@ class Outcome:
 
     def table(self) -> list[list[str]]:
         return [
-            ["", *(system.name for system in SYSTEMS)],
+            ["Measurement", *(system.name for system in SYSTEMS)],
             *([row.name, *(self._cell(row, system) for system in SYSTEMS)] for row in ROWS),
         ]
 

@@ -63,7 +63,7 @@ class Outcome:
     def table(self) -> list[list[str]]:
         """Headings, then a line for each row."""
         peers = [peer for peer in self.peers if peer not in self.missing]
-        lines = [["", *(peer.name for peer in peers)]]
+        lines = [["Measurement", *(peer.name for peer in peers)]]
         for row, samples in self.rows.items():
             medians = {peer: statistics.median(measurements) for peer, measurements in samples.items()}
             cells = (

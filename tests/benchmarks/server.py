@@ -151,7 +151,7 @@ class Outcome:
             [name, *map(report.number, (own, *kafka)), *(report.number(own / kafka_value) for kafka_value in kafka)]
             for name, (own, *kafka) in self.rows.items()
         ]
-        return [["", "kafkalite", "Apache Kafka", "kafkalite / Kafka"][: len(lines[0])], *lines]
+        return [["Measurement", "kafkalite", "Apache Kafka", "kafkalite / Kafka"][: len(lines[0])], *lines]
 
     def notes(self) -> Iterator[str]:
         yield (

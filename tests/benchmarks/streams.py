@@ -107,7 +107,7 @@ def main() -> None:
     with chat_site.open_pages(options.streams) as pages:
         for on_redis, is_flushed in [*results] * options.rounds:
             results[on_redis, is_flushed] += [measure(pages, options.seconds, on_redis=on_redis, is_flushed=is_flushed)]
-    print("| | median latency | 99th percentile | CPU time per token |\n|---|--:|--:|--:|")
+    print("| System | median latency | 99th percentile | CPU time per token |\n|---|--:|--:|--:|")
     for (on_redis, is_flushed), rounds in results.items():
         name = f"{'Redis Streams' if on_redis else 'kafkalite'}, {'flushed' if is_flushed else 'flushed at intervals'}"
         print(f"| {name} |", *(f"{statistics.median(column):.2f} ms |" for column in zip(*rounds, strict=True)))

@@ -2,13 +2,25 @@
 
 import json
 import sys
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
 
 import kafkalite
-from tests.benchmarks import calls, events, growth, pipelines, replicas, report, server, summary
+from tests.benchmarks import (
+    calls,
+    events,
+    growth,
+    overview,
+    overview_systems,
+    pipelines,
+    replicas,
+    report,
+    server,
+    summary,
+)
 from tests.benchmarks.__main__ import main
 from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
 from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
@@ -101,7 +113,7 @@ def test_a_peers_cell_has_its_measurement_and_the_ratio_to_kafkalites(outcome: r
 
 def test_the_ratio_of_the_server_is_kafkalites_measurement_over_kafkas() -> None:
     assert server.Outcome("", rows={"both": [2, 4]}).table()[1:] == [["both", "2.00", "4.00", "0.50"]]
-    assert server.Outcome("", rows={"one": [2]}).table() == [["", "kafkalite"], ["one", "2.00"]]
+    assert server.Outcome("", rows={"one": [2]}).table() == [["Measurement", "kafkalite"], ["one", "2.00"]]
 
 
 def test_a_pipelines_rate_is_relative_to_the_first_program_of_its_workload() -> None:
@@ -120,6 +132,34 @@ def test_a_key_whose_calls_are_not_in_sequence_fails_the_benchmark(events: list[
         pipelines.check_order(events, flights)
 
 
+def test_the_readme_has_the_overviews_medians_of_the_systems_that_took_part() -> None:
+    row = overview.ROWS[0]
+    outcome = overview.Outcome(overview.QUICK)
+    outcome.samples[row, overview_systems.Kafkalite] = [0.009, 0.001, 0.002]
+    outcome.samples[row, overview_systems.Redis] = [0.000_004]
+
+    rows = summary.read_rows(f"{overview.MARK}\n{report.markdown(outcome)}{report.END}")
+
+    assert f"| {row.name} | 2,000 µs | Redis 4.00 µs |" in summary.table(rows[:1]).splitlines()
+
+
+def test_the_page_has_every_row_of_the_overview() -> None:
+    rows = summary.read_rows(PAGE.read_text("utf-8"))
+
+    assert [row.title for row in rows] == [row.name for row in overview.ROWS]
+    assert [list(row.cells) for row in rows] == [[system.name for system in row.systems] for row in overview.ROWS]
+
+
+@pytest.mark.parametrize("measure", [overview.send, overview.consume, overview.pipeline_stage])
+def test_a_lost_record_fails_the_overview(measure: Callable[..., float], tmp_path: Path) -> None:
+    class Lossy(overview_systems.Sqlite):
+        def send_all(self, records: Sequence[overview_systems.Record]) -> None:
+            super().send_all(records[:-1])
+
+    with pytest.raises(RuntimeError, match=r"wrong (orders|keys|invoices)"):
+        measure(Lossy, tmp_path, overview.QUICK)
+
+
 def test_the_chart_and_the_readme_agree_with_the_page(tmp_path: Path) -> None:
     image = tmp_path / "chart.svg"
     readme = tmp_path / "README.md"
@@ -130,7 +170,7 @@ def test_the_chart_and_the_readme_agree_with_the_page(tmp_path: Path) -> None:
 
 
 def test_the_bars_of_the_chart_are_proportional() -> None:
-    parts = "".join(summary.draw(summary.PANELS[0], {"kafkalite": "500", "SQLite": "2,000"}))
+    parts = "".join(summary.draw(summary.Row("Append", {"kafkalite": "500 µs", "SQLite": "2,000 µs"})))
     widths = [float(bar.attrib["width"]) for bar in ET.fromstring(f"<g>{parts}</g>").iter("rect")]
     assert widths == [summary.BARS / 4, summary.BARS]
 
@@ -152,7 +192,7 @@ def test_without_rich_the_table_is_markdown(
 ) -> None:
     monkeypatch.setitem(sys.modules, "rich.console", None)
     report.show(outcome)
-    assert "| rate, 1/s |      2.00 | 4.00 (2.0x) |" in capsys.readouterr().out
+    assert "| rate, 1/s   |      2.00 | 4.00 (2.0x) |" in capsys.readouterr().out
 
 
 def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import everyday, jobs, lone, pipelines, queues, replicas, report
+from tests.benchmarks import everyday, jobs, lone, overview, pipelines, queues, replicas, report, summary
 
 
 @pytest.mark.needs("etcd")
@@ -61,6 +61,23 @@ def test_everyday_work_is_measured_and_leaves_no_process_behind(tmp_path: Path) 
 
     section = page.read_text("utf-8").partition(everyday.MARK)[2].partition(report.END)[0]
     assert section.count(" µs |") == 2 * len(everyday.ROWS)
+    assert list(tmp_path.iterdir()) == [page]
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
+            assert not (process / "cwd").readlink().is_relative_to(tmp_path)
+
+
+@pytest.mark.needs("redis-server")
+def test_the_overview_is_measured_and_leaves_no_process_behind(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"{overview.MARK}\n{report.END}\n", "utf-8")
+
+    assert overview.main(["--quick", "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+
+    text = page.read_text("utf-8")
+    measured_systems = [list(row.cells) for row in summary.read_rows(text)]
+    assert measured_systems == [[system.name for system in row.systems] for row in overview.ROWS]
+    assert overview.QUICK_NOTE in text
     assert list(tmp_path.iterdir()) == [page]
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
