@@ -22,7 +22,7 @@ from contextlib import suppress
 from typing import Final
 
 from kafkalite import GroupInfo, GroupPartition, Store
-from kafkalite.errors import StorePermissionError, UnknownTopicError
+from kafkalite.errors import StorePermissionError, UnknownTopicError, UnsupportedError
 from kafkalite.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system import clock
@@ -43,17 +43,20 @@ FAMILIES: Final = {
     "kafka_log_log_size": ("gauge", "Disk space of a partition's batches."),
     "kafka_server_brokertopicmetrics_messagesin_total": (
         "counter",
-        'Records appended; with topic="" to the whole store.',
+        'Records appended to a topic. The series with topic="" counts the whole store.',
     ),
     "kafka_server_brokertopicmetrics_bytesin_total": (
         "counter",
-        'Bytes appended, compressed; with topic="" to the whole store.',
+        'Bytes appended to a topic, after compression. The series with topic="" counts the whole store.',
     ),
     "kafka_consumergroup_members": ("gauge", "Members of a group."),
     "kafka_consumergroup_current_offset": ("gauge", "Committed offset: the next one to read; -1 for none."),
-    "kafka_consumergroup_lag": ("gauge", "Offsets from the committed one to the end; -1 for none."),
+    "kafka_consumergroup_lag": (
+        "gauge",
+        "Offsets from the committed offset to the end of the partition; -1 if the group has committed none.",
+    ),
     "kafka_consumergroup_current_offset_sum": ("gauge", "Sum of the committed offsets of a topic."),
-    "kafka_consumergroup_lag_sum": ("gauge", "Lag in a topic."),
+    "kafka_consumergroup_lag_sum": ("gauge", "Sum of a group's lag in all partitions of a topic."),
     "kafkalite_consumergroup_oldest_record_age_seconds": ("gauge", "Age of a topic's oldest unprocessed record."),
     "kafkalite_consumergroup_stalled_seconds": ("gauge", "Time without progress if a group is stalled; otherwise 0."),
     "kafkalite_tasks_waiting": ("gauge", "Tasks that are due, and that no worker has taken."),
@@ -209,8 +212,9 @@ def _task_samples(store: Store, partitions: Sequence[PartitionStats], groups: Se
                 }
         yield "kafkalite_tasks_waiting", {"prefix": prefix}, sum(waiting.values())
 
-        # A monitoring user may have the right to describe the topics, but not to read them.
-        with suppress(StorePermissionError, UnknownTopicError):
+        # A monitoring user may have the right to describe the topics, but not to read them. Apache Kafka cannot
+        # hold tasks, but it can have a mirror's copies of their topics.
+        with suppress(StorePermissionError, UnknownTopicError, UnsupportedError):
             topics = task_topics.TaskTopics(store, prefix, result_ttl=None)
             yield "kafkalite_tasks_failed", {"prefix": prefix}, failed_count(topics)
 

@@ -23,8 +23,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from kafkalite import Record, Store, Topic, Transaction, interrupts
+from kafkalite.api.store import supports_key_index
 from kafkalite.api.topic import without_interceptors
-from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError
+from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
 from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
 T = TypeVar("T")
@@ -58,6 +59,12 @@ class TaskTopics:
     """Opens the topics, and reads their records. Without `result_ttl`, the retention of the existing topics applies."""
 
     def __init__(self, store: Store, prefix: str, result_ttl: timedelta | None) -> None:
+        if not supports_key_index(store):
+            raise UnsupportedError(
+                f"background tasks need key lookups and delayed delivery, which the Kafka cluster at {store.location} "
+                "lacks: keep the tasks in a file or on a kafkalite server, or use a consumer group's worker pool"
+            )
+
         self.store = store
         self.prefix = prefix
         self._queues: dict[tuple[str, str], Topic[bytes, Any]] = {}
