@@ -114,8 +114,9 @@ class MovingEnds(dict[P, int]):
         if self._laps[key] > MAX_LAPS:
             raise OffsetOutOfRangeError(
                 f"the read of topic {name.topic!r}, partition {name.partition} cannot catch up at offset {position}: "
-                f"compaction has overtaken it {self._laps[key]} times, so keys may be missing. Read faster, or set the "
-                "topic's min_compaction_lag_ms to more than the read takes"
+                f"compaction has overtaken it {self._laps[key]} times, by removing records that it had not read yet, "
+                "so keys may be missing. Read faster, or set the topic's min_compaction_lag_ms to more than the time "
+                "that the read takes"
             )
 
 

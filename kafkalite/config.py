@@ -207,37 +207,41 @@ def _limits(protocol: str, name: str, minimum: int, maximum: int) -> list[Settin
 # fmt: off
 _ROWS: Final = (
     Setting("store", "durability", str, "commit", ("commit", "interval", "none"),
-            "When records reach the disk: before the acknowledgment, within flush_interval_ms, or on close."),
+            "When records reach the disk: before the write is acknowledged (`commit`), within flush_interval_ms "
+            "(`interval`), or when the store is closed (`none`)."),
     Setting("store", "flush_interval_ms", int, 1000, (1, 3_600_000),
-            "How often an `interval` store is flushed."),
+            "How often the store is flushed to disk if its durability is `interval`."),
     Setting("store", "segment_bytes", int, 64 * MIB, (512 * KIB, GIB),
-            "Maximum size of a journal segment; the first ones are smaller. A larger commit gets its own segment."),
+            "Maximum size of a segment, the unit in which the store allocates and frees disk space. A store's first "
+            "segments are smaller. A larger commit gets its own segment."),
     Setting("store", "max_store_bytes", int, -1, (8 * MIB, INT64_MAX),
-            "Maximum disk space of all the store's files; -1 is no limit. If cleaning frees too little, appends raise "
-            "`StoreFullError`. It never removes a record that retention would keep."),
+            "Maximum disk space of all the store's files; -1 is no limit. If retention and compaction free too little "
+            "space, appends raise `StoreFullError`. This limit never removes a record that retention would keep."),
     Setting("store", "max_commit_bytes", int, GIB, (MIB, GIB),
             "Maximum size of one atomic commit."),
     Setting("store", "log_retention_check_interval_ms", int, 300_000, (1, INT64_MAX),
             "How often the store removes records that have exceeded their topic's retention."),
     Setting("store", "producer_id_expiration_ms", int, 86_400_000, (1, INT64_MAX),
-            "How long the store remembers an idle Kafka client producer, to deduplicate retries of its last batches."),
+            "How long the store remembers the idle producer of a Kafka client, to deduplicate retries of its last "
+            "batches."),
     Setting("store", "transactional_id_expiration_ms", int, 604_800_000, (1, INT64_MAX),
             "How long the store remembers an unused transactional id."),
     Setting("store", "offsets_retention_minutes", int, -1, (-1, INT32_MAX),
-            "How long a consumer group without members and commits keeps its offsets; -1 is forever (Kafka's default: "
-            "seven days)."),
+            "How long a consumer group keeps its offsets once it has no members and makes no commits; -1 is forever "
+            "(Kafka's default: seven days)."),
     Setting("store", "cleaner_min_live_ratio", float, 0.5, (0.0, 0.9),
-            "Minimum fraction of disk space that holds live data: the cleaner moves live batches out of the emptiest "
-            "segments. 0 disables this."),
+            "Minimum fraction of the journal's disk space that holds live data, as opposed to removed records. Below "
+            "it, the cleaner moves the remaining batches out of the emptiest segments to free them. 0 disables this."),
     Setting("topic", "retention_ms", int, -1, (-1, INT64_MAX),
             "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days).",
             broker_name="log.retention.ms", is_public=True, is_mirrored=True),
     Setting("topic", "retention_bytes", int, -1, (-INT64_MAX - 1, INT64_MAX),
-            "The oldest batches are removed as long as at least this many bytes remain, including the key index; "
-            "-1 keeps all.",
+            "The size to which each partition is limited, including its key index. The oldest batches are removed as "
+            "long as at least this many bytes remain; -1 keeps all.",
             broker_name="log.retention.bytes", is_public=True, is_mirrored=True),
     Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete", "delete,compact", ""),
-            "Whether records are removed by age and size, when a newer record has the same key, both, or never.",
+            "How records are removed: by age and size (`delete`), when a newer record has the same key (`compact`), in "
+            "both ways, or never (the empty string).",
             broker_name="log.cleanup.policy", is_list=True, is_public=True, is_mirrored=True),
     Setting("topic", "min_cleanable_dirty_ratio", float, 0.5, (0.0, 1.0),
             "Fraction of a partition that must be uncompacted before it is compacted again.",
@@ -252,7 +256,8 @@ _ROWS: Final = (
             "How long compaction keeps a tombstone: a record with a null value, which deletes its key.",
             broker_name="log.cleaner.delete.retention.ms", is_mirrored=True),
     Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX),
-            "Topics have no segments. Any value makes the cleaner check a compacted topic every 15 seconds."),
+            "In Kafka, the age at which a topic starts a new segment. kafkalite's topics have no segments of their "
+            "own, so the value is ignored, but setting it makes the cleaner check a compacted topic every 15 seconds."),
     Setting("topic", "max_message_bytes", int, MIB, (0, INT32_MAX),
             "Maximum size of one record: key, value, headers and 2 bytes per header. No record can exceed 512 MiB.",
             broker_name="message.max.bytes", is_public=True),
@@ -260,7 +265,8 @@ _ROWS: Final = (
             "Maximum size of one record in a Kafka client's compressed batch.",
             broker_name="max.decompressed.message.bytes"),
     Setting("topic", "message_timestamp_type", str, "CreateTime", ("CreateTime", "LogAppendTime"),
-            "Whether a record's timestamp is set by the producer or on append (KIP-32).",
+            "Whether a record's timestamp is set by the producer (`CreateTime`) or by the store when it appends the "
+            "record (`LogAppendTime`), as in KIP-32.",
             broker_name="log.message.timestamp.type", is_public=True),
     Setting("topic", "message_timestamp_after_max_ms", int, 3_600_000, (0, INT64_MAX),
             "How far in the future a record's timestamp may be. In the Python API, the default applies only to a topic "
@@ -289,7 +295,8 @@ _ROWS: Final = (
             "Flush each time a partition has grown by this many records, whatever the store's durability.",
             broker_name="log.flush.interval.messages", is_append_rule=True),
     Setting("topic", "flush_ms", int, INT64_MAX, (0, INT64_MAX),
-            "Maximum time until a record is flushed. If the store's durability allows more, each append is flushed.",
+            "Maximum time until a record is flushed. If the store's durability would flush it later than that, each "
+            "append to this topic is flushed.",
             is_append_rule=True),
     Setting("topic", "remote_storage_enable", bool, False, (False,),
             "Whether old records move to remote storage (KIP-405), which kafkalite does not have."),
@@ -297,19 +304,19 @@ _ROWS: Final = (
             "Whether to index the records of each key, for get(), read(key=), delete_key() and expected_key_offset=.",
             is_public=True, is_mirrored=True, is_extension=True),
     Setting("topic", "key_format", str, "bytes", get_args(RecordedFormat),
-            "The format of keys, from `key=` when the topic is created. The commands, SQL and the console decode by "
-            "it, and writing another format is refused. `bytes` allows all.",
+            "The format of keys, which is taken from `key=` when the topic is created. The command line, SQL and the "
+            "console use it to decode keys, and writing another format is refused. `bytes` allows any format.",
             is_public=True, is_extension=True),
     Setting("topic", "value_format", str, "bytes", get_args(RecordedFormat),
-            "The format of values, from `value=` when the topic is created. It works like key_format.",
+            "The format of values, which is taken from `value=` when the topic is created. It works like key_format.",
             is_public=True, is_extension=True),
     Setting("topic", "merge_batches", bool, True, (),
             "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd.",
             is_extension=True),
     Setting("topic", "delete_finished", bool | list, False, (),
             "Whether records are removed once all consumer groups and share groups of the topic have finished them. "
-            "A list of group ids also waits for these groups before they have joined. Plain readers and mirrors do not "
-            "count. Nothing is removed while there is no group.",
+            "With a list of group ids, records are also kept for those groups, even if they have not joined yet. "
+            "Mirrors and readers without a group do not count. Nothing is removed while there is no group.",
             is_list=True, is_public=True, is_extension=True),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
@@ -331,11 +338,13 @@ _ROWS: Final = (
     Setting("producer", "partitioner", str, "murmur2", ("murmur2",),
             "How keys are mapped to partitions: the same way as in Kafka's Java client."),
     Setting("producer", "acks", str | int, "all", ("all", "-1", "1", "0", -1, 1, 0),
-            "What a delivery waits for: 1 and all both wait for the commit; 0 does not wait."),
+            "When the delivery of a record is complete. With `'all'`, -1 or 1, it completes once the record is "
+            "committed. With 0, it does not wait for the commit."),
     Setting("group", "auto_offset_reset", str, "earliest", ("earliest", "latest", "error"),
             "Where a group starts in a partition without a committed offset (Kafka's default is latest)."),
     Setting("group", "enable_auto_commit", bool, True, (),
-            "Whether the offsets of confirmed records are committed automatically."),
+            "Whether the offsets of confirmed records are committed automatically. A record is confirmed when the "
+            "application requests the next one."),
     Setting("group", "auto_commit_interval_ms", int, 1000, (1, 3_600_000),
             "Maximum time between automatic commits."),
     Setting("group", "isolation_level", str, "read_committed", ("read_committed", "read_uncommitted"),
@@ -358,22 +367,25 @@ _ROWS: Final = (
     Setting("group", "on_error", str, "raise", ("raise", "skip", "dead_letter"),
             "How to handle a record that cannot be deserialized or, in workers, whose handler fails."),
     Setting("group", "dead_letter", str | object | None, None, (),
-            "The topic for such records; implies on_error='dead_letter'."),
+            "The topic that receives the records that cannot be deserialized or, in workers, whose handler fails. It "
+            "implies on_error='dead_letter'."),
     Setting("group_config", "consumer_heartbeat_interval_ms", int, 5000, (1, INT32_MAX),
             "How often clients with `group.protocol=consumer` send heartbeats."),
     Setting("group_config", "consumer_session_timeout_ms", int, 45_000, (1, INT32_MAX),
-            "How long such a client may miss heartbeats before its partitions are reassigned."),
+            "How long a client with `group.protocol=consumer` may miss heartbeats before its partitions are "
+            "reassigned."),
     Setting("group_config", "share_auto_offset_reset", str, "earliest", ("earliest", "latest", "by_duration:PT1H"),
             "Where a share group starts in a topic that is new to it (Kafka's default is latest).", pattern=DURATION),
     Setting("group_config", "share_delivery_count_limit", int, 5, (1, 2**15 - 1),
-            "How many times a record is delivered before it is archived."),
+            "How many times a record is delivered before it is archived, which means that it is not delivered again."),
     Setting("group_config", "share_heartbeat_interval_ms", int, 5000, (1, INT32_MAX),
             "How often Kafka clients in a share group send heartbeats."),
     Setting("group_config", "share_isolation_level", str, "read_committed", ("read_committed", "read_uncommitted"),
             "Whether records of open and aborted transactions are hidden from Kafka clients (Kafka's default is "
             "read_uncommitted)."),
     Setting("group_config", "share_partition_max_record_locks", int, 2000, (100, 4000),
-            "Maximum number of unfinished offsets in a partition's window. The default counts runs of records."),
+            "Maximum number of records of a partition that the group may have delivered and not yet finished. Unless "
+            "it is set, the limit of 2,000 applies to ranges of consecutive records instead of single records."),
     Setting("group_config", "share_record_lock_duration_ms", int, 30_000, (1, 3_600_000),
             "How long a member may hold a record before it is redelivered."),
     Setting("group_config", "share_renew_acknowledge_enable", bool, True, (),
@@ -398,11 +410,12 @@ _ROWS: Final = (
             "How often clients with `group.protocol=consumer` send heartbeats. librdkafka must reconnect and log in "
             "within this time. By default, kafkalite's own clients get 1000 over loopback without a login."),
     Setting("server", "group_consumer_session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
-            "How long such a client may miss heartbeats before its partitions are reassigned."),
+            "How long a client with `group.protocol=consumer` may miss heartbeats before its partitions are "
+            "reassigned."),
     Setting("server", "group_share_heartbeat_interval_ms", int, 5000, (1, INT32_MAX),
             "How often Kafka clients in a share group send heartbeats."),
     Setting("server", "group_share_session_timeout_ms", int, 45_000, (1, INT32_MAX),
-            "How long such a client may be silent before it is removed."),
+            "How long a Kafka client in a share group may be silent before it is removed."),
     Setting("server", "group_min_session_timeout_ms", int, 6000, (1, INT32_MAX),
             "Minimum `session.timeout.ms` of a member of a classic group."),
     Setting("server", "group_max_session_timeout_ms", int, 1_800_000, (1, INT32_MAX),
@@ -416,13 +429,14 @@ _ROWS: Final = (
     Setting("server", "transaction_max_timeout_ms", int, 900_000, (1, INT32_MAX),
             "Maximum `transaction.timeout.ms` of a Kafka client. Flink's exactly-once sink needs 3600000."),
     Setting("server", "max_connections", int, 1000, (1, 1_000_000),
-            "Maximum number of concurrent connections; lower if the open file limit (`ulimit -n`) is low."),
+            "Maximum number of concurrent connections. The server allows fewer if its limit of open files (`ulimit "
+            "-n`) is low."),
     Setting("server", "connections_max_idle_ms", int, 600_000, (1, INT64_MAX),
             "How long an idle connection is kept open."),
     Setting("server", "connections_max_reauth_ms", int, 0, (0, INT64_MAX),
             "How long a session is valid before the client must reauthenticate (KIP-368). 0 means no limit."),
     Setting("server", "super_users", str, "", (),
-            "Users exempt from ACLs: `User:alice;User:bob`."),
+            "The users that are exempt from ACLs, separated by semicolons, as in `User:alice;User:bob`."),
     Setting("server", "socket_request_max_bytes", int, 100 * MIB, (KIB, GIB),
             "Maximum size of a request; a client that sends a larger one is disconnected."),
     Setting("cluster", "security_protocol", str, "PLAINTEXT", ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"),
@@ -827,7 +841,7 @@ def check_assignor(strategy: object) -> None:
 
     hint = _suggestion(strategy.lower().replace("_", "-"), ASSIGNORS)
     if hint is None:
-        hint = f"there are {', '.join(ASSIGNORS)}, or a function of your own"
+        hint = f"use one of {', '.join(ASSIGNORS)}, or a function of your own"
     raise ConfigError(f"unknown partition_assignment_strategy {strategy!r}: {hint}")
 
 

@@ -151,7 +151,10 @@ class InvalidTimestampError(UsageError, ValueError):
 class SerializationError(UsageError, TypeError):
     """The topic's serde cannot serialize a key or value."""
 
-    fix = "Send values of the topic's key= and value= types; nulls need the default type or kafkalite.optional()."
+    fix = (
+        "Send keys and values of the types that were passed to store.topic() as key= and value=. To send None, use the "
+        "default type, or wrap the type in kafkalite.optional()."
+    )
 
 
 class DeserializationError(UsageError, ValueError):
@@ -161,7 +164,10 @@ class DeserializationError(UsageError, ValueError):
         record: The raw record.
     """
 
-    fix = "Read it with the type it was written with, or continue with the next record. Groups also have on_error=."
+    fix = (
+        "Read it with the type it was written with, or continue with the next record. A consumer group can also skip "
+        "such records, or send them to a dead letter topic: see on_error= and dead_letter=."
+    )
 
     def __init__(self, message: str, record: Any = None) -> None:
         super().__init__(message)
@@ -253,7 +259,10 @@ class StoreBusyError(TransientError, TimeoutError):
     """Timed out waiting for a store lock; the message names the process that holds it."""
 
     code = 7
-    fix = "Resume or terminate the stopped process, or raise the producer's max_block_ms and delivery_timeout_ms."
+    fix = (
+        "Resume or terminate the process that holds the lock, or raise the producer's max_block_ms and "
+        "delivery_timeout_ms."
+    )
 
 
 class StoreFullError(TransientError, OSError):
@@ -287,9 +296,12 @@ class ConflictError(KafkaliteError):
 
 
 class BackupConflictError(ConflictError):
-    """Another uploader writes to the same URL."""
+    """Another process is uploading a continuous backup to the same URL."""
 
-    fix = "Run one uploader for a URL, and give a restored copy that runs next to the original a URL of its own."
+    fix = (
+        "Run only one backup process for each URL. If a restored copy of a store runs next to the original, back it up "
+        "to a different URL."
+    )
 
 
 class NotLeaderError(ConflictError):
@@ -319,9 +331,12 @@ class OffsetConflictError(ConflictError):
 
 
 class NotScheduledError(ConflictError):
-    """A transaction cancels a record that is not scheduled, or no longer; nothing was written."""
+    """A transaction tried to cancel a delayed record that is not scheduled, or no longer is; nothing was written."""
 
-    fix = "It was delivered or canceled first. Run the transaction without the cancellation, or pass missing_ok=True."
+    fix = (
+        "The record was already delivered or canceled. Run the transaction without the cancellation, or pass "
+        "missing_ok=True."
+    )
 
 
 class ProducerFencedError(ConflictError):
@@ -370,7 +385,10 @@ class InvalidRecordStateError(ConflictError):
     """A share group member acknowledged a record that it does not currently hold."""
 
     code = 121
-    fix = "The record was completed or reassigned. Increase acquire_timeout_ms=, or fetch fewer records."
+    fix = (
+        "The record was already acknowledged, or its lock expired and it can be delivered again. Increase "
+        "acquire_timeout_ms=, or fetch fewer records."
+    )
 
 
 # Find out the outcome
@@ -398,13 +416,19 @@ class SequenceError(IndeterminateError):
 
 
 class DeliveryError(IndeterminateError):
-    """Records sent by a producer were not acknowledged. A group of its process raises this too, and stores no progress.
+    """Records sent by a producer were not acknowledged.
+
+    A consumer group or a share group in the same process raises this too, and stores no further progress, so that the
+    input records of the failed sends are delivered again.
 
     Attributes:
         failures: One (record, error) pair per failure.
     """
 
-    fix = "Check each error. After `OutcomeUnknownError` or `StoreFailedError`, flush the store and read it first."
+    fix = (
+        "Check each error in `.failures`. After `OutcomeUnknownError` or `StoreFailedError`, flush the store and read "
+        "it first."
+    )
 
     def __init__(self, message: str, failures: tuple[tuple[Any, BaseException], ...] = ()) -> None:
         super().__init__(message)
@@ -440,7 +464,10 @@ class StoreGoneError(OperationalError):
     """The store was deleted while it was open, moved out of this process's reach, or is a replica that was replaced."""
 
     code = 56
-    fix = "Close it. Open a replica again, and a moved store at its new path; restore a deleted one from a backup."
+    fix = (
+        "Close the store. If it is a replica, open it again. If it was moved, open it at its new path. If it was "
+        "deleted, restore it from a backup."
+    )
 
 
 class StoreVersionError(OperationalError):
@@ -456,16 +483,26 @@ class StorePermissionError(OperationalError, PermissionError):
 
 
 class StoreLocationError(OperationalError, OSError):
-    """The store cannot be used safely here: a shared file system, a link among its files, or an unshared mount."""
+    """The store cannot be used safely in this location.
 
-    fix = "Put the store on a local disk or a named volume, mount its whole directory, and give it one name."
+    For example, it is on a network file system, one of its files is a link, or a container has mounted only its main
+    file instead of the directory that contains it.
+    """
+
+    fix = (
+        "Put the store on a local disk or a named volume, mount its whole directory, and remove any symbolic or hard "
+        "links among its files."
+    )
 
 
 class CorruptRecordError(OperationalError):
     """Acknowledged data in the journal failed checksum verification."""
 
     code = 2
-    fix = "Locate the damage with `kafkalite check`, then run `kafkalite repair`; damaged records need a backup."
+    fix = (
+        "Locate the damage with `kafkalite check`, then run `kafkalite repair`. The damaged records themselves can be "
+        "restored only from a backup."
+    )
 
 
 class WorkerError(OperationalError, RuntimeError):
@@ -489,19 +526,19 @@ class TaskFailedError(OperationalError):
 
 
 class TaskCanceledError(OperationalError):
-    """Among a task's stored errors: it was canceled while it was waiting or running."""
+    """A task was canceled while it was waiting or running. This error is stored with the task."""
 
     fix = "To run it after all, pass its id to `kafkalite tasks retry`."
 
 
 class TaskTimeoutError(OperationalError, TimeoutError):
-    """Among a task's stored errors: an attempt exceeded the task's timeout."""
+    """An attempt of a task exceeded the task's timeout. This error is stored with the task."""
 
     fix = "Increase the task's `timeout`, or split it into several tasks."
 
 
 class WorkerLostError(OperationalError):
-    """Among a task's stored errors: its worker crashed, was killed, or lost its connection."""
+    """The worker that ran a task crashed, was killed, or lost its connection. This error is stored with the task."""
 
     fix = "Look for a crash in the pool's log, and for the out-of-memory killer in the kernel log."
 

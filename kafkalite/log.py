@@ -59,6 +59,15 @@ def _escape_sequence(match: re.Match[str]) -> str:
     return quoted_character[1:-1]
 
 
+def plural(count: int, noun: str, plural_noun: str | None = None) -> str:
+    """Return a number with its noun, such as "1,200 rows". Pass `plural_noun` if it is not the noun with an "s"."""
+    if count == 1:
+        return f"1 {noun}"
+    if plural_noun is None:
+        plural_noun = f"{noun}s"
+    return f"{count:,} {plural_noun}"
+
+
 def log_text(text: str) -> str:
     """Return one printable line. A traceback keeps its lines, with a margin so that none looks like a log line."""
     is_traceback = "(most recent call last):" in text  # This also matches the stack of a job that has timed out.

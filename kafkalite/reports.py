@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from kafkalite.common.addresses import BYTE_MASK, CATALOG_LOG, NUMBER_SHIFT
+from kafkalite.log import plural
 
 __all__ = [
     "BackupReport",
@@ -139,13 +140,14 @@ class CheckReport:
 
     def __str__(self) -> str:
         summary = (
-            f"{self.segments} segments, {self.frames} batches, {self.records} records, {self.bytes} bytes, "
-            f"{self.rows} index rows, {self.topics} topics, {self.logs} logs"
+            f"{plural(self.segments, 'segment')}, {plural(self.frames, 'batch', 'batches')}, "
+            f"{plural(self.records, 'record')}, {self.bytes} bytes, {plural(self.rows, 'index row')}, "
+            f"{plural(self.topics, 'topic')}, {plural(self.logs, 'log')}"
         )
         losses = [f"lost, and discarded by a repair: {offsets}" for offsets in self.lost]
         if self.ok:
             return "\n".join([f"ok: {summary}", *losses])
-        return "\n".join([f"{len(self.problems)} problems in {summary}:", *self.problems, *losses])
+        return "\n".join([f"{plural(len(self.problems), 'problem')} in {summary}:", *self.problems, *losses])
 
 
 @dataclass(slots=True)
@@ -205,18 +207,23 @@ class RepairReport:
         lines = []
         for name in self.recovered:
             log_id = name.split("-")[2]  # The name is "recovered-log-ID", perhaps with a further suffix.
-            lines.append(f"the topic of log {log_id} is not known: it is {name!r} now")
+            lines.append(f"the topic of log {log_id} is not known, so its records are now in the topic {name!r}")
 
         has_catalog_losses = any(offsets.log_id == CATALOG_LOG for offsets in self.lost)
         if has_catalog_losses or (self.recovered and not self.is_exact):
-            lines.append("topics, users, ACLs and settings may be older than they were, and deleted topics may be back")
+            lines.append(
+                "topics, users, ACLs and settings may have reverted to an earlier state, and deleted topics may be back"
+            )
         if not self.is_exact:
             lines.append("the extent of the damage is unknown: the last records of a partition may be lost undetected")
             lines.append("if delete_key was used, deleted keys may be back")
         return lines
 
     def __str__(self) -> str:
-        totals = f"{self.segments} segments, {self.batches} batches, {self.records} records, {self.bytes} bytes"
+        totals = (
+            f"{plural(self.segments, 'segment')}, {plural(self.batches, 'batch', 'batches')}, "
+            f"{plural(self.records, 'record')}, {self.bytes} bytes"
+        )
         if self.ok:
             return f"{self.path} is healthy: {totals}; nothing was changed"
 
@@ -233,7 +240,7 @@ class RepairReport:
         lines += [f"torn: {commit}" for commit in self.torn]
         lines += self.warnings()
         if self.kept is not None:
-            lines.append(f"the damaged original is {self.kept}")
+            lines.append(f"the damaged original is kept at {self.kept}")
         return "\n".join(lines)
 
 

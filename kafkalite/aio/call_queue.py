@@ -106,7 +106,7 @@ class CallQueue:
         self._thread = DedicatedThread() if self._context.is_remote else None
 
     def _new_task_guard(self) -> SingleTaskGuard:
-        return SingleTaskGuard(f"another task is taking records as this {self._name}: create one for each task")
+        return SingleTaskGuard(f"another task is taking records from this {self._name}: create one for each task")
 
     @property
     def is_idle(self) -> bool:

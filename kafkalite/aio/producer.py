@@ -630,7 +630,10 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         except TimeoutError:
             interrupts.reraise()
             if scope.expired():
-                raise KafkaTimeoutError("records were not committed in the time allowed, and may still be") from None
+                raise KafkaTimeoutError(
+                    "records were not committed in the time allowed, and may still be: allow more time, or check why "
+                    "the store is slow"
+                ) from None
             raise
 
     async def close(self) -> None:

@@ -737,7 +737,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _refuse_forked(self) -> None:
         if self._forks != lifecycle.forks:
-            raise ForkedError(f"this membership of {self.group_id!r} is the parent process's: join in the child")
+            raise ForkedError(
+                f"this member of group {self.group_id!r} belongs to the parent process: create another one in the child"
+            )
 
     def _checked_member(self) -> Member[Any]:
         member = self._member
@@ -789,7 +791,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _refuse_transaction(self, call: str) -> None:
         if self._transaction_member is not None:
-            raise TransactionStateError(f"{call} of {self!r} while a transaction holds its offsets: end that first")
+            raise TransactionStateError(
+                f"{call} cannot be called on {self!r} while a transaction holds its offsets: commit or abort the "
+                "transaction first"
+            )
 
     def _delivered_offsets(self, member: Member[Any]) -> dict[Any, int]:
         """Return the offsets after the uncommitted records that were delivered, including the in-flight one."""
@@ -951,7 +956,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             if topic.name == name and owned_number == number:
                 return key
         raise FencedMemberError(
-            f"{name!r}, partition {number}, is not this member's: its partitions are {self.assignment}"
+            f"{name!r}, partition {number}, is not assigned to this member: its partitions are {self.assignment}"
         )
 
     # Transactions

@@ -39,6 +39,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, parse_headers
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.serde import JSON
+from kafkalite.log import plural
 from kafkalite.model import Record
 from kafkalite.reports import ResendReport
 from kafkalite.system import clock
@@ -187,8 +188,8 @@ def _parse_listing(record: RawRecord) -> _Listing:
         return _Listing(fields["topic_id"], int(fields["partition"]), set(map(int, fields["offsets"])))
     except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise ConfigError(
-            f"resend keeps its state in the topic {record.topic!r}, which has another record at offset "
-            f"{record.offset}: use that name for nothing else"
+            f"resend keeps its state in the topic {record.topic!r}, but the record at offset {record.offset} was not "
+            "written by resend: do not use a topic of that name for anything else"
         ) from error
 
 
@@ -325,7 +326,7 @@ class _Resender:
                 raise GroupNotEmptyError(
                     f"another member of the group 'resend-{name}' or 'resend-{name}.skipped' holds dead letters, and "
                     f"has committed nothing for {MAX_STALL_SECONDS:g} seconds: stop it, and resend again. This call "
-                    f"resent {self._sent_counts.total()}"
+                    f"resent {plural(self._sent_counts.total(), 'dead letter')}"
                 )
 
             clock.sleep(RETRY_SECONDS)

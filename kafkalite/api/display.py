@@ -5,7 +5,7 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.log import printable
+from kafkalite.log import plural, printable
 from kafkalite.model import Record
 
 K = TypeVar("K")
@@ -68,12 +68,6 @@ def _escape_unprintable(character: str) -> str:
     if character.isprintable():
         return character
     return repr(character).strip("'")
-
-
-def plural(count: int, noun: str) -> str:
-    """Return a number with its noun, such as "1,200 rows"."""
-    suffix = "" if count == 1 else "s"
-    return f"{count:,} {noun}{suffix}"
 
 
 class Tail(Iterator[Record[K, V]], Generic[K, V]):

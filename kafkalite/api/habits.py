@@ -17,6 +17,11 @@ FACTORIES: Final = {
 }
 """The call that creates an instance, by the name of the class."""
 
+POOLS_ARE_BLOCKING: Final = (
+    "only the blocking API starts worker pools, so open the store with the blocking connect(); "
+    "the handler may still be `async def`"
+)
+
 ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
     "module": {
         ("Consumer", "KafkaConsumer", "AIOKafkaConsumer"): f"call connect(), and then {FACTORIES['ConsumerGroup']}",
@@ -32,6 +37,7 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
     },
     "Topic": {
         ("send", "produce"): "use topic.append(value), or producer.send(topic, value)",
+        ("to_arrow",): "only the blocking API has it; with asyncio, query the topic with store.sql(query)",
     },
     "Producer": {
         ("produce",): "use producer.send(topic, value, key=key)",
@@ -46,13 +52,18 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
         ("subscribe",): f"pass the topics to {FACTORIES['ConsumerGroup']}",
         ("assign",): "use topic.read(partition, start=offset), which needs no group",
         ("consume", "getmany"): "use group.poll(), or iterate over the group",
+        ("run", "run_batches"): POOLS_ARE_BLOCKING,
     },
     "ShareGroup": {
         ("subscribe",): f"pass the topics to {FACTORIES['ShareGroup']}",
         ("consume", "getmany"): "use group.poll(), or iterate over the group",
+        ("run",): POOLS_ARE_BLOCKING,
     },
 }
-"""What to do instead, by our class and the names that other libraries have. It serves the blocking and asyncio APIs."""
+"""What to do instead, by our class and the names that other libraries have. It serves the blocking and asyncio APIs.
+
+A class keeps a name that it defines itself. So the advice for `run` and `to_arrow` applies only to the asyncio classes.
+"""
 
 
 def missing_from_package(package: str, name: str) -> AttributeError | ImportError:

@@ -71,6 +71,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.scalars import plain
 from kafkalite.system import background, clock, lifecycle
@@ -297,7 +298,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.
-            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
+            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`. What this call has sent may still be
+                committed later.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
         # Notice a fork, and refuse a signal handler that has interrupted another call of kafkalite.
@@ -621,7 +623,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
             TransactionStateError: The producer has an open transaction or a `transactional_id`.
-            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
+            KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`. What this call has sent may still be
+                committed later.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
@@ -632,7 +635,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         due_ms = due_time(delay, deliver_at, self._writer)
         columns = [_iterate_column(column) for column in (values, keys, headers, timestamps_ms)]
 
-        # The iterables may be larger than memory, so they are sent in chunks.
+        # The iterables are sent in chunks, so that commits begin before they end. The delivery keeps every batch.
         batches_by_chunk: list[list[PendingBatch]] = []
         first_index = 0
         while True:
@@ -754,7 +757,9 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         with self._queue.lock:
             self._check_open()
             if self._transaction is not None:
-                raise TransactionStateError("this producer already has an open transaction: it can have one at a time")
+                raise TransactionStateError(
+                    "this producer already has an open transaction: commit or abort it before you begin another"
+                )
             self._transaction = transaction
             self._targets = {}  # Without a cached target, `send` calls `_target`, which notices the transaction.
 
@@ -776,7 +781,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         if transactional_id is not None:
             raise TransactionStateError(
                 f"a producer with transactional_id={transactional_id!r} sends in transactions only: "
-                "with producer.transaction() as tx: tx.send(…)"
+                "use `with producer.transaction() as tx: tx.send(…)`"
             )
 
     # Committing
@@ -951,9 +956,10 @@ def _describe_failures(failures: Sequence[Failure]) -> str:
 
     outcomes = []
     if uncommitted_count:
-        outcomes.append(f"{uncommitted_count} records were not committed")
+        verb = "was" if uncommitted_count == 1 else "were"
+        outcomes.append(f"{plural(uncommitted_count, 'record')} {verb} not committed")
     if uncertain_count:
-        outcomes.append(f"{uncertain_count} records may or may not be committed")
+        outcomes.append(f"{plural(uncertain_count, 'record')} may or may not be committed")
 
     distinct_causes = dict.fromkeys(str(error) for error in errors[:SHOWN_FAILURES])
     return f"{', and '.join(outcomes)}: {'; '.join(distinct_causes)}"

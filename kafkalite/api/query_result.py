@@ -6,8 +6,9 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, cast, overload
 
-from kafkalite.api.display import Preview, plural
+from kafkalite.api.display import Preview
 from kafkalite.errors import KafkaliteError, UnsupportedError
+from kafkalite.log import plural
 from kafkalite.model import RowChange
 from kafkalite.system.access import FileAccess
 

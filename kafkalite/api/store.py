@@ -31,6 +31,7 @@ from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import BatchSerde, Serde, recorded, resolve, resolve_key
 from kafkalite.local.files import local_engine
+from kafkalite.log import plural
 from kafkalite.model import Durability, Position, Raw, Record, Until
 from kafkalite.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
@@ -711,7 +712,9 @@ def _check_partitions_match(state: TopicState, partitions: int) -> None:
     advice = "omit partitions="
     if partitions > state.partition_count:
         advice += f", or add some with topic.alter({partitions=})"
-    raise TopicSettingsError(f"topic {state.name!r} has {state.partition_count} partitions, not {partitions}: {advice}")
+    raise TopicSettingsError(
+        f"topic {state.name!r} has {plural(state.partition_count, 'partition')}, not {partitions}: {advice}"
+    )
 
 
 def _format_settings(key: BatchSerde[Any], value: BatchSerde[Any]) -> dict[str, str]:
@@ -758,6 +761,15 @@ def engine_of(store: Store, operation: str = "this operation") -> Engine:
 def remote_access_of(store: Store) -> RemoteAccess | None:
     """Return the users and ACLs of a server; None for a local store. Raises `UnsupportedError` for Apache Kafka."""
     return store._backend.admin.remote_access()
+
+
+def supports_key_index(store: Store) -> bool:
+    """Return whether the store's topics can have a key index, which those of Apache Kafka cannot. Does not block."""
+    try:
+        store._backend.topics.validate({"key_index": True})
+    except UnsupportedError:
+        return False
+    return True
 
 
 def check_writable(store: Store) -> None:

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 from kafkalite import accelerator
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
-from kafkalite.api.display import Tail, plural
+from kafkalite.api.display import Tail
 from kafkalite.api.following import Follower, follow_indexed_key
 from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
@@ -62,6 +62,7 @@ from kafkalite.errors import (
 from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.local.files import local_engine
+from kafkalite.log import plural
 from kafkalite.model import (
     Headers,
     OffsetRanges,
@@ -1067,8 +1068,8 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
         raise ConfigError(f"topic={topic!r} is not valid: pass a Topic of this store, or the name of one")
     if topic._backend.identity is not backend.identity:
         raise ConfigError(
-            f"topic={topic!r} is not valid: pass a Topic of this store, so open it again "
-            "(also inside `Tasks.testing()`)"
+            f"topic={topic!r} is not valid: pass a Topic of this store, not of another one. Get it from this store "
+            "with store.topic(), which is also necessary inside `Tasks.testing()`"
         )
     return topic._encoder
 

@@ -242,7 +242,10 @@ class _Batches:
     def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
         """Refuse to wait for a record's outcome while the transaction is open."""
         self.refuse_forked()
-        raise TransactionStateError("the transaction is open: ask for outcomes after its block has ended")
+        raise TransactionStateError(
+            "the transaction is open, so its records have no outcome yet: ask for the result of a delivery after the "
+            "transaction's `with` block has ended"
+        )
 
     def refuse_forked(self) -> None:
         if self.forks != lifecycle.forks:
@@ -346,7 +349,8 @@ class Transaction:
                 raise TransactionStateError(f"this transaction {self._phase.value}: create a new one for each block")
             if self._group is not None and self._group._backend.identity is not self._backend.identity:
                 raise ConfigError(
-                    f"group {self._group.group_id!r} belongs to another store: a transaction is for one store"
+                    f"group {self._group.group_id!r} belongs to another store: a transaction is for one store, so "
+                    "begin it on the group's store"
                 )
 
             # The first claim of a transactional id fences its earlier producers. Later claims do nothing.

@@ -81,7 +81,9 @@ class Bucket:
         else:
             return
         # This is raised outside the `except` block, so that obstore's error does not become its context.
-        raise ConfigError(f"cannot use {self.url}: {problem}: check the URL and the provider's variables")
+        raise ConfigError(
+            f"cannot use {self.url}: {problem}: check the URL and the storage provider's environment variables"
+        )
 
     def _store(self, *, create: bool = False) -> Any:
         if self._opened is None:
@@ -115,7 +117,9 @@ class Bucket:
             # A panic of obstore's Rust code is recognized by name, because its class cannot be imported.
             if type(error).__name__ != "PanicException":
                 raise
-            raise ConfigError(f"{self.url} cannot be used to {what}: check the provider's variables") from None
+            raise ConfigError(
+                f"{self.url} cannot be used to {what}: check the storage provider's environment variables"
+            ) from None
         else:
             disk.fault_point(f"bucket answered {what}")
             return result

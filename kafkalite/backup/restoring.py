@@ -241,7 +241,11 @@ class _Restore:
                 if stored is not None and stored.uploader == restore_id:
                     return token
         except (AuthenticationError, BackupError, StorePermissionError) as error:
-            log().warning("the restored store may need another URL for its own backup: %s", str(error))
+            log().warning(
+                "the restore could not be recorded in the bucket, so the restored store may need another URL for its "
+                "own backup: %s",
+                str(error),
+            )
             return token + 1 + int.from_bytes(restore_id) % UNCLAIMED_TOKENS
 
     def _add_log(self, builder: shipping.StoreBuilder, last: Entry, sizes: Mapping[int, int]) -> Entry:

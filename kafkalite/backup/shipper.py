@@ -347,7 +347,9 @@ class Shipper:
         head = self._head
         began_at = clock.boot_ms()
         if head.number >= MAX_NUMBER:
-            raise ConfigError(f"{self._bucket.url} has no number left after {head.number}: choose another URL")
+            raise ConfigError(
+                f"{self._bucket.url} has run out of object numbers after {head.number}: choose another URL"
+            )
 
         entry = self._entry(name_of(LOG, head.number + 1))
         total = head.total_bytes + sum(len(data) for _, data in pieces)

@@ -79,7 +79,7 @@ class LazyGroup(click.RichGroup):
 
             names = self.list_commands(ctx)
             similar_names = get_close_matches(name, names, n=1)
-            hint = f"did you mean {similar_names[0]!r}?" if similar_names else f"there are: {', '.join(names)}"
+            hint = f"did you mean {similar_names[0]!r}?" if similar_names else f"the commands are: {', '.join(names)}"
             if looks_like_store(name):
                 hint = f"the command comes before the store; {hint}"
             ctx.fail(f"There is no command {without_login(name)!r}; {hint}")
@@ -248,7 +248,9 @@ def cli() -> None:
 
     `kafkalite COMMAND --help` shows a command's options and examples.
 
-    The store is the first argument of every command, as in `kafkalite consume shop.klite orders`. You can also pass it
-    with `--store PATH`, or set KAFKALITE_STORE once. Before topics or groups, the first argument is the store if it has
-    a `/`, ends in `.klite`, or, without KAFKALITE_STORE, exists.
+    A store is the file or directory that holds your topics. Most commands take it as their first argument, as in
+    `kafkalite consume shop.klite orders`. You can also pass it with `--store PATH`, or set KAFKALITE_STORE once.
+
+    Some commands take a list of topics or groups. They treat their first argument as the store if it contains a `/` or
+    ends in `.klite`. If KAFKALITE_STORE is not set, any existing path counts as the store too.
     """

@@ -21,7 +21,9 @@ SETTINGS: Final = {
     "interval": "The time between uploads; by default 1s.",
     "retention": "How far into the past the store can be restored; by default 7d.",
     "snapshot_interval": "The time between snapshots; by default 1d.",
-    "max_retained_bytes": "Bytes of deleted records that stay on disk until they are uploaded; by default 1 GiB.",
+    "max_retained_bytes": (
+        "How many bytes of deleted records may be kept on disk because they are not uploaded yet; by default 1 GiB."
+    ),
 }
 
 

@@ -85,7 +85,9 @@ class OpenJournal:
         for number in segments:
             if number not in {header.number for header in self.headers}:
                 existing = ", ".join(str(header.number) for header in self.headers)
-                raise CorruptRecordError(f"there is no segment {number} with a valid header: there are {existing}")
+                raise CorruptRecordError(
+                    f"there is no segment {number} with a valid header: the segments are {existing}"
+                )
 
         # The next header is looked up each time, because `_is_freed` lists the segments again.
         number = 0
@@ -169,7 +171,9 @@ class OpenJournal:
                 position, max(position, stop), f"no frame passes its check up to the end that {witness} names"
             )
         elif chain != expected:
-            yield JournalDamage(position, position, f"its chain ends in {chain:016x}, {witness} says {expected:016x}")
+            yield JournalDamage(
+                position, position, f"its chained checksum ends in {chain:016x}, but {witness} says {expected:016x}"
+            )
 
     def _without_header(self) -> Iterator[JournalDamage]:
         """Report segments that have frames, but a damaged header. A prepared segment has no frames."""

@@ -176,7 +176,7 @@ def settings_option(command: F) -> F:
         multiple=True,
         callback=_parse_settings,
         metavar="NAME=VALUE",
-        help="A setting, by Kafka's dotted name. May be repeated.",
+        help="A setting and its value. Write the name with dots, as Kafka does. May be repeated.",
     )(command)
 
 
@@ -188,7 +188,7 @@ def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) ->
         with file:
             lines = [line.strip() for line in file]
     except UnicodeDecodeError:
-        raise click.BadParameter(f"the file is not valid {file.encoding}: convert it") from None
+        raise click.BadParameter(f"the file is not valid {file.encoding}: convert it to that encoding") from None
 
     settings = {}
     for number, line in enumerate(lines, start=1):
@@ -259,7 +259,7 @@ def _topic_hint(opened: kafkalite.Store, missing_name: str) -> str:
     if similar_names:
         return f"did you mean {similar_names[0]!r}?"
 
-    hint = f"there are {', '.join(names[:MAX_SHOWN_TOPICS])}"
+    hint = f"the topics are {', '.join(names[:MAX_SHOWN_TOPICS])}"
     if len(names) > MAX_SHOWN_TOPICS:
         hint += " …"
     return hint

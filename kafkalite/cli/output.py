@@ -43,8 +43,8 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from kafkalite.api.display import plural as plural  # noqa: PLC0414  (commands use it from here)
 from kafkalite.log import UNPRINTABLE, printable
+from kafkalite.log import plural as plural  # noqa: PLC0414  (commands use it from here)
 from kafkalite.model import utc_time
 from kafkalite.system import log_lines
 

@@ -178,7 +178,9 @@ def offsets_at(
     known = bounds_of(topic)
     for number in partitions:
         if number not in known:
-            raise CommandFailedError(f"topic {topic.name!r} has no partition {number}: it has {len(known)}")
+            raise CommandFailedError(
+                f"topic {topic.name!r} has no partition {number}: it has {len(known)}, numbered from 0"
+            )
 
     bounds = {number: known[number] for number in partitions or sorted(known)}
     resolved = position.resolve(topic, bounds)

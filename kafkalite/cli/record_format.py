@@ -68,7 +68,8 @@ def parse(text: str) -> list[Part]:
             continue
         if token["bad"]:
             raise FormatError(
-                f"format {text!r}: {text[token.start() :][:4]!r} is not valid; write %% or \\\\ for the character"
+                f"format {text!r}: {text[token.start() :][:4]!r} is not valid; write %% for a literal percent sign, "
+                "and \\\\ for a backslash"
             )
         literal = _literal(token)
         if parts and isinstance(parts[-1], bytes):
@@ -141,7 +142,9 @@ def _number(part: FormatField) -> Callable[[int], bytes]:
         return lambda number: str(number).encode()
     if part.modifier == "hex":
         return lambda number: f"{number:x}".encode()
-    raise FormatError(f"%{part.letter}{{{part.modifier}}}: a number can be ascii, hex, {', '.join(_NUMBER_SIZES)}")
+    raise FormatError(
+        f"%{part.letter}{{{part.modifier}}}: the modifier of a number can be ascii, hex, {', '.join(_NUMBER_SIZES)}"
+    )
 
 
 def _time(part: FormatField) -> Callable[[int], bytes]:
@@ -166,7 +169,9 @@ def _text(part: FormatField, escapes: bool) -> Callable[[bytes], bytes]:
         "int": lambda data: str(int.from_bytes(data, "big", signed=True)).encode(),
     }
     if part.modifier not in encoders:
-        raise FormatError(f"%{part.letter}{{{part.modifier}}}: text can be hex, base64, json, int, or have no modifier")
+        raise FormatError(
+            f"%{part.letter}{{{part.modifier}}}: the modifier of a text field can be hex, base64, json or int"
+        )
     return encoders[part.modifier]
 
 

@@ -75,7 +75,8 @@ class ServiceCommand(StoreCommand):
             envvar=FILE_VARIABLE,
             show_envvar=True,
             expose_value=False,
-            help=f"A TOML file with options in the section `{self.section}`. Variables named {variables} override it.",
+            help=f"Read this command's options from the section `{self.section}` of a TOML file. Environment variables "
+            f"named {variables}, where OPTION is the name of an option, override the file.",
         )(self)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -65,7 +65,7 @@ def _check_quotes(data: bytes, delimiter: str) -> None:
         deque(rows, maxlen=0)
     except Error as error:
         raise pa.ArrowInvalid(
-            f"a quote up to line {rows.line_num} is never closed, or not doubled ({error})"
+            f"a quote up to line {rows.line_num} is never closed, or is inside a quoted field and not doubled ({error})"
         ) from error
 
 

@@ -61,9 +61,9 @@ def check_acl(acl: Acl) -> None:
 
     name = acl.resource_name
     if not name:
-        raise ConfigError(f"an ACL of {principal} has no resource_name: '*' means any")
+        raise ConfigError(f"an ACL of {principal} has no resource_name: pass a name, or '*' for any")
     if not acl.host:
-        raise ConfigError(f"an ACL of {principal} has no host: '*' means any")
+        raise ConfigError(f"an ACL of {principal} has no host: pass an IP address, or '*' for any")
     if address_of(acl.host) is None:
         raise ConfigError(f"host={acl.host!r} of an ACL is not valid: use an IP address, or '*' for any")
 

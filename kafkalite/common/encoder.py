@@ -38,6 +38,7 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, recorded, serialize_column
+from kafkalite.log import plural
 from kafkalite.model import Headers, Raw
 from kafkalite.scalars import plain
 from kafkalite.system import clock
@@ -729,6 +730,8 @@ def _column_of_length(column: Iterable[Any], count: int, name: str) -> list[Any]
     # One extra entry is enough to show that the column is too long, even if it is infinite.
     entries = list(islice(checked_column(column), count + 1))
     if len(entries) != count:
-        amount = "more" if len(entries) > count else len(entries)
-        raise ConfigError(f"{name}= has {amount} entries for {count} values: pass one per value, which may be None")
+        amount = "too many entries" if len(entries) > count else plural(len(entries), "entry", "entries")
+        raise ConfigError(
+            f"{name}= has {amount} for {plural(count, 'value')}: pass one per value; an entry may be None"
+        )
     return entries

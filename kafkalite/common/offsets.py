@@ -27,7 +27,9 @@ def check_offset_values(offsets: Iterable[int]) -> None:
     """Raise `ConfigError` unless these offsets can be committed."""
     for offset in offsets:
         if type(offset) is not int or not 0 <= offset <= INT64_MAX:
-            raise ConfigError(f"the offset {offset!r} is not valid: commit that of the next record, 0 or more")
+            raise ConfigError(
+                f"the offset {offset!r} is not valid: commit the offset of the next record to read, 0 or more"
+            )
 
 
 def check_offsets(

@@ -16,6 +16,7 @@ from typing import Any, Final
 from kafkalite import config
 from kafkalite.common.shapes import INT64, NATURAL, require
 from kafkalite.errors import InvalidPartitionsError, InvalidTopicError, TopicSettingsError, UnknownPartitionError
+from kafkalite.log import plural
 from kafkalite.model import INTERNAL_TOPICS
 
 MAX_PARTITIONS: Final = 1_000_000
@@ -177,8 +178,8 @@ class TopicState:
         current_count = len(self.log_ids)
         if partitions <= current_count:
             raise InvalidPartitionsError(
-                f"topic {self.name!r} has {current_count} partitions, and partitions can only be added: pass more than "
-                f"{current_count}, not {partitions}"
+                f"topic {self.name!r} has {plural(current_count, 'partition')}, and partitions can only be added: pass "
+                f"more than {current_count}, not {partitions}"
             )
         return partitions - current_count
 

@@ -76,7 +76,7 @@ class SchemaOperations:
             self._catch_up()
             versions = self._live_versions(subject)
             if not versions:
-                raise ValueError(f"there is no subject {subject!r}: the screen Schemas lists them")
+                raise ValueError(f"there is no subject {subject!r}: the Schemas page lists them")
             summary = self._summary(subject, versions)
 
         for number in version, base:

@@ -45,7 +45,7 @@ def open_topic(store: kafkalite.Store, name: str, topic_id: str | None = None) -
     try:
         topic = store.topic(name, create=False)
     except UnknownTopicError:  # its advice is for programs
-        raise UnknownTopicError(f"there is no topic {name!r}: the screen Topics lists them") from None
+        raise UnknownTopicError(f"there is no topic {name!r}: the Topics page lists them") from None
     if topic_id not in (None, topic.topic_id):
         raise ValueError(f"topic {name!r} was deleted and created again since this page loaded it: reload the page")
     return topic

@@ -171,7 +171,10 @@ def _prepare_table(delete_incomplete: bool) -> Any:
     selected = dlt.current.source().selected_resources.values()
     names = [other.name for other in selected if other.is_transformer and other.write_disposition == "append"]
     if names:
-        raise UnsupportedError(f"a crash would repeat the rows of the transformers {names}: use add_map, or merge them")
+        raise UnsupportedError(
+            f"a crash would repeat the rows of the transformers {names}: use add_map instead, or give them the write "
+            "disposition 'merge'"
+        )
     if not pipeline.destination:
         return dlt.mark.make_hints()
 
@@ -185,7 +188,10 @@ def _prepare_table(delete_incomplete: bool) -> Any:
 
     if is_appending and not has_files and pipeline.destination.capabilities().supported_merge_strategies:
         if "YieldMapItem" in repr(resource):  # The `repr` is the only public list of a resource's steps.
-            raise UnsupportedError("rows from add_yield_map share an offset: set 'merge' and a primary key of your own")
+            raise UnsupportedError(
+                "rows from add_yield_map share an offset: set the write disposition 'merge', and a primary key of your "
+                "own"
+            )
         return dlt.mark.make_hints(write_disposition="merge", primary_key=["_topic", "_partition", "_offset"])
     return dlt.mark.make_hints()
 
@@ -194,7 +200,9 @@ def _check_files(pipeline: dlt.Pipeline, table: str | None, delete: bool, announ
     """Find the files of loads that have stored neither their state nor their completion."""
     files = cast("FilesystemClient", pipeline.destination_client())
     if table is None or "{load_id}" not in files.config.layout:
-        raise UnsupportedError("incomplete loads cannot be found: use a fixed table name, and {load_id} in the layout")
+        raise UnsupportedError(
+            "the files of incomplete loads cannot be identified: use a fixed table name, and {load_id} in the layout"
+        )
 
     stored = files.get_stored_state(pipeline.pipeline_name)
     pending_ids = [*pipeline.list_extracted_load_packages(), *pipeline.list_normalized_load_packages()]
@@ -549,7 +557,7 @@ class _Client(client.JobClientBase, client.WithStateSync):
         names = dlt.current.pipeline().schema_names
         if len(names) > 1:
             # The rows and the state of several sources would be in separate loads.
-            raise _refusal(f"the sources {sorted(names)} need a pipeline each")
+            raise _refusal(f"the sources {sorted(names)} cannot share one pipeline, and need a pipeline each")
 
         base = json.typed_loads(package.storage.load_pipeline_state(package.load_id)[0] or "")
         files = [job.job_id() for job in new_jobs if job.table_name != self.schema.state_table_name]

@@ -58,7 +58,10 @@ class GroupOffsetSync:
                 continue
             self._merged.add(name)
             subject = f"group offsets of topic {name!r}"
-            self._omissions.add(subject, f"{subject}: its copy has other sources or fewer partitions")
+            self._omissions.add(
+                subject,
+                f"{subject}: its copy has other sources or fewer partitions, so the offsets cannot be translated",
+            )
 
         groups = self._target.admin.groups()
         in_target = _committed(groups)

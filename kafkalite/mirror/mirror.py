@@ -108,7 +108,9 @@ class MirrorPlan(NamedTuple):
         texts += [("rename", copy, 1, 249) for copy in self.rename.values()]
         for what, text, minimum, maximum in texts:
             if not isinstance(text, str) or not re.fullmatch(f"[a-zA-Z0-9._-]{{{minimum},{maximum}}}", text):
-                raise ConfigError(f"{text!r} is not valid for {what}: use {minimum} to {maximum} of a-z A-Z 0-9 . _ -")
+                raise ConfigError(
+                    f"{text!r} is not valid for {what}: use {minimum} to {maximum} of the characters a-z A-Z 0-9 . _ -"
+                )
 
         for topic in self.rename:
             if not isinstance(topic, str) or not self.selects(topic):
@@ -123,7 +125,9 @@ class MirrorPlan(NamedTuple):
         """Return where a topic is copied to. Raises `ConfigError`."""
         copy = self.rename.get(topic, self.prefix + topic)
         if copy == TOPIC:
-            raise ConfigError(f"topic {topic!r} cannot be copied to {TOPIC!r}, which has the progress: rename it")
+            raise ConfigError(
+                f"topic {topic!r} cannot be copied to {TOPIC!r}, where mirrors record their progress: rename it"
+            )
         return Route(copy, topic, self.name, source_id)
 
 

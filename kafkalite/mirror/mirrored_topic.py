@@ -284,8 +284,9 @@ class MirroredTopic:
         if self.is_merged and "compact" in self.destination.settings["cleanup_policy"]:
             raise TopicSettingsError(
                 f"topic {self.route.copy!r} of the target is compacted, and has another source or fewer partitions "
-                f"than {self.name!r}, so one's records would delete another's: give this source its own topic "
-                "(--prefix, --rename) with enough partitions, exclude the topic, or set cleanup_policy=delete there"
+                f"than {self.name!r}, so compaction would let unrelated records with the same key replace each other: "
+                "give this source its own topic (--prefix, --rename) with enough partitions, exclude the topic, or set "
+                "cleanup_policy=delete there"
             )
 
     def _source_settings(self) -> dict[str, Any]:

@@ -179,7 +179,7 @@ def read_progress(
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
             problem = CorruptRecordError(
                 f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r:.200}): only "
-                "mirrors may write to this topic; append the record of its key that was there before"
+                "mirrors may write to this topic. To repair it, append the previous record with the same key again"
             )
             rarely.warning("%s", problem)
             if partition.isdecimal():

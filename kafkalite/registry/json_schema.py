@@ -36,6 +36,11 @@ _APPLIES_TO: Final = {
 _LIMITS: Final = (("minimum", "maximum"), *((f"min{size}", f"max{size}") for size in SIZES))
 _ONLY: Final = {kind: Constraint("type", frozenset([kind])) for kind in TYPES}
 _FINITE: Final = {"null": {key(None)}, "boolean": {key(True), key(False)}}
+_UNLISTED_PROPERTY: Final = (
+    ": the other schema does not list this property and allows additional ones, so its documents may have any value "
+    'there. Set "additionalProperties": false in every version (in Pydantic, extra="forbid"). If no document has such '
+    "a value, register this version with the compatibility level NONE"
+)
 
 
 class _UndecidedError(Exception):
@@ -250,8 +255,14 @@ class _Proof:
         written = _having(premises, "properties")
         for name in sorted({name for constraint in (goal, *written) for name in constraint.value[0]}):
             self._step()
+            property_premises = _property_premises(premises, name)
+            is_listed = any(name in constraint.value[0] for constraint in written)
             for node in _property_nodes(goal, name):
-                yield _at(f"/properties/{name}", self.accepts(node, _property_premises(premises, name)))
+                problem = self.accepts(node, property_premises)
+                if problem and not is_listed and not property_premises:
+                    # Whichever constraint failed, the cause is that the writer's schema says nothing about the name.
+                    problem = _UNLISTED_PROPERTY
+                yield _at(f"/properties/{name}", problem)
 
         # A property that no schema names matches a pattern, or is an additional one.
         patterns = _patterns(goal)

@@ -52,7 +52,10 @@ class StreamingQuery:
                     self._warn(f"a value does not fit its column, and is null: {step.invalid[0]}")
                 if step.late and not has_warned_of_late:
                     has_warned_of_late = True
-                    self._warn("records that arrive after their window has closed are left out: see GRACE PERIOD")
+                    self._warn(
+                        "records that arrive after their window has closed are left out: to accept later records, give "
+                        "the window a longer GRACE PERIOD"
+                    )
                 yield from step.changes
             # The state tracks its changes so that a persistent query can store them. This one stores nothing.
             pipeline.state.discard_changes()

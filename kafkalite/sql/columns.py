@@ -11,6 +11,7 @@ A topic's `Layout` maps the *fields* of its values to columns. The *metadata col
 every topic has. `fold` makes names equal that SQL does not tell apart.
 """
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -25,6 +26,8 @@ from kafkalite.sql.syntax import Node, children
 
 TYPE_ERRORS: Final = ("Binder Error", "Conversion Error", "Invalid Input Error", "Out of Range Error", "Mismatch Type")
 """How DuckDB's messages start if a column's type, or a missing column, can be the cause."""
+MISSING_COLUMN: Final = re.compile(r"Referenced column .* not found|does not have a column named")
+"""DuckDB's messages for an unknown column, without and with a table's name before it."""
 
 ORDERED_ARGUMENTS: Final[Mapping[str, slice]] = {
     **dict.fromkeys(("least", "greatest"), slice(None)),
@@ -128,6 +131,11 @@ def explain(error: QueryError, words: Collection[str], layouts: Mapping[str, Lay
             f"Column {quoted(name)} of topic {layout.topic!r} is null in every record, so it has no type: cast it"
             for name in sorted(layout.unknown.intersection(column.name for column in named))
         ]
+        if layout.is_declared and not layout.columns and MISSING_COLUMN.search(str(error)):
+            notes.append(
+                f"The values of topic {layout.topic!r} have a type without fields, such as str or int, so they are not "
+                "split into columns: select _value, or _value->>'name' for a field of JSON text"
+            )
         if layout.first_unreadable:
             notes.append(f"Columns may be missing because of topic {layout.topic!r}, {layout.first_unreadable}")
     if notes:

@@ -121,7 +121,7 @@ class Creation:
         if is_insert:
             name = options.get("query_id", f"insert_{self._target}_from_{plan.source.name}")
         if "query_id" in options and not QUERY_ID.fullmatch(name):
-            raise ConfigError(f"query_id={name!r} is not valid: use a-z A-Z 0-9 . _ -")
+            raise ConfigError(f"query_id={name!r} is not valid: use only the characters a-z A-Z 0-9 . _ -")
         on_error, dead_letter = _error_policy(options, name)
         self.definition = Definition(
             name=name,
@@ -228,9 +228,9 @@ class Creation:
         is_same = self._is_same(old)
         if new.kind == "INSERT" and not is_same:
             raise QueryError(
-                f"the query {old.name!r} already exists with another text, and a new one would process all records "
-                f"again:\n    {old.sql}\nTo run both, name this one: INSERT INTO {self._statement.name} WITH (query_id "
-                f"= 'name') SELECT …. To start over, first run DROP QUERY \"{old.name}\""
+                f"the query {old.name!r} already exists with different SQL, and a new one would process all records "
+                f"again:\n    {old.sql}\nTo run both, name this one: INSERT INTO {self._statement.name} "
+                f"WITH (query_id = 'name') SELECT …. To start over, first run DROP QUERY \"{old.name}\""
             )
 
         has_same_options = (old.on_error, old.dead_letter) == (new.on_error, new.dead_letter)
@@ -272,8 +272,8 @@ class Creation:
             reason = self._state_mismatch(old, compiled, types)
         if reason is not None and checkpoint is not None and checkpoint.counts.get("read"):
             raise QueryError(
-                f"the state of the query {new.name!r} does not fit the new text: {reason}. DROP it and create it "
-                "again, which processes all records again"
+                f"the state of the query {new.name!r} does not fit the new SQL: {reason}. DROP it and create it again, "
+                "which processes all records again"
             )
         if reason is not None:  # it has processed nothing yet, so it can start over
             new = msgspec.structs.replace(new, id=self.definition.id, clears_target=new.kind == "TABLE")

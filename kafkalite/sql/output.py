@@ -225,7 +225,7 @@ class RecordOutput:
                 named[(item["alias"] or item["column_names"][-1]).lower()] = item
                 continue
             if any(renaming["value"].lower() in METADATA_COLUMNS for renaming in item["rename_list"]):
-                raise UnsupportedError("RENAME to a part of the record is not supported: use EXCLUDE and AS")
+                raise UnsupportedError("RENAME to a metadata column such as _key is not supported: use EXCLUDE and AS")
             named |= {replacement["key"].lower(): replacement["value"] for replacement in item["replace_list"]}
             table = quoted(item["relation_name"].lower() or self._plan.alias.lower())
             by_star = {name: expression(database, f"{table}.{name}") for name in PARTS if name in names} | by_star
@@ -354,7 +354,9 @@ def _part(name: str, column: str, kind: str) -> str:
     if kind == NULL_TYPE:
         return "NULL"
     if not kind.startswith(PART_TYPES[name]):
-        raise QueryError(f"the column {name} becomes part of the record, but is {kind}: use {PART_TYPES[name][0]}")
+        raise QueryError(
+            f"the column {name} becomes part of the record, but is {kind}: cast it to {PART_TYPES[name][0]}"
+        )
     if name == "_timestamp":
         return f"epoch_ms({column})"
     return column

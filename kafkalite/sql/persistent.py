@@ -302,7 +302,7 @@ class Run:
                     self._commit(records, letters, counts)
                 raise QueryError(
                     f"the query {definition.name!r} has stopped at {step.error}\nCorrect the query, for example with "
-                    "TRY_CAST, or set WITH (on_error = 'skip') or 'dead_letter'"
+                    "TRY_CAST, or set WITH (on_error = 'skip') or WITH (on_error = 'dead_letter')"
                 )
 
             if step.error is not None:

@@ -56,8 +56,8 @@ CLOCKS: Final = {
 """The functions that read the clock, and their types. In a streaming query they all return the time of its start."""
 CLOCK_KEYWORDS: Final = ("current_timestamp", "current_date", "current_time", "localtimestamp", "localtime")
 FROZEN_CLOCK: Final = (
-    "the clock stays at the query's start, so it is only for WHERE _timestamp > now(). Use _timestamp for a record's "
-    "time, WINDOW for recent records, or a parameter for a fixed time"
+    "the current time is read once, when the query starts, so it is allowed only as in WHERE _timestamp > now(). Use "
+    "_timestamp for a record's time, WINDOW for recent records, or a parameter for a fixed time"
 )
 ADDITIVE: Final = ("count_star", "count", "sum", "avg", "mean")
 """The aggregates from which a row can be subtracted."""
@@ -326,11 +326,11 @@ class Plan:
         if part["distinct"]:
             yield self._text(part), "create a table that also groups by that value, and aggregate over the table"
         elif name not in BY_OFFSET and not is_mergeable:
-            yield self._text(part), f"only count, sum, avg, min, max, {' and '.join(BY_OFFSET)} are; {PLAIN}"
+            yield self._text(part), f"only count, sum, avg, min, max, {' and '.join(BY_OFFSET)} are supported; {PLAIN}"
         elif name not in ADDITIVE and self.source.is_compacted:
             yield (
                 f"{self._text(part)} over the compacted topic {self.source.name!r}",
-                f"only count, sum and avg can take back a row; {PLAIN}",
+                f"only count, sum and avg can be updated when a row is replaced or deleted; {PLAIN}",
             )
 
     def _frozen_clocks(self, node: Node) -> Iterator[tuple[str, str]]:

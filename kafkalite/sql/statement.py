@@ -320,7 +320,9 @@ class _Parser:
             window = self._window(is_final=is_final)
             text = before + self._bytes_until(end)
         elif is_final:
-            raise UnsupportedError("EMIT FINAL needs a WINDOW, which says when a row is final: or use EMIT CHANGES")
+            raise UnsupportedError(
+                "EMIT FINAL needs a WINDOW, which says when a row is final: add one, or use EMIT CHANGES"
+            )
 
         self._next = min(end + 2, len(self._tokens))
         limit = self._number() if self.accept("LIMIT") else None

@@ -201,8 +201,8 @@ class Allocator:
         """
         if effort is None or self.cleaning_thread == threading.get_ident():
             raise StoreFullError(
-                "the followers are full, by their disks or by max_store_bytes: free space or delete records, then try "
-                "again"
+                "the followers are full, because their disks have no space or they have reached max_store_bytes: free "
+                "space or delete records, then try again"
             )
         with contextlib.suppress(StoreBusyError):
             self.on_full(effort, needed, min(deadline.left(), TIMEOUT))

@@ -38,7 +38,8 @@ class UnreadableBatchError(CorruptRecordError):
 def unreadable(log_id: int, row: BatchRow, subject: str = "the batch") -> UnreadableBatchError:
     """Return the error for a batch that could not be read."""
     error = UnreadableBatchError(
-        f"log {log_id}: {subject} that ends with offset {row.last_offset} is damaged: check and repair the store"
+        f"log {log_id}: {subject} that ends with offset {row.last_offset} is damaged: run `kafkalite check`, and then "
+        "`kafkalite repair`"
     )
     error.log_id = log_id
     error.row = row

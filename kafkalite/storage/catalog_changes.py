@@ -195,8 +195,9 @@ def new_logs(snapshot: Snapshot, engine: Engine, name: str, count: int) -> tuple
     first = index.fact(snapshot.lmdb_transaction, "next_log") or catalog.FIRST_USER_LOG
     if first + count > catalog.LOG_ID_LIMIT:
         raise UnsupportedError(
-            f"{engine.place.path} has no {count} log ids left for topic {name!r}: it has allocated {first} of "
-            f"{catalog.LOG_ID_LIMIT}, and never reuses one; copy its topics to a new store"
+            f"{engine.place.path} has too few log ids left for topic {name!r}, which needs {count}, one for each new "
+            f"partition: the store has allocated {first} of {catalog.LOG_ID_LIMIT}, and never reuses one; copy its "
+            "topics to a new store"
         )
 
     next_log_fact = (("next_log",), first + count)

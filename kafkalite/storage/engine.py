@@ -890,7 +890,8 @@ class Engine:
                 return shared_state
 
         raise UnknownTopicError(
-            f"there is no topic {name!r} in {self.place.path}: create it with store.topic({name!r})"
+            f"there is no topic {name!r} in {self.place.path}: check the name against store.topics(), or create the "
+            f"topic with store.topic({name!r})"
         )
 
     def topic_names(self, first: str = "", limit: int | None = None) -> list[str]:

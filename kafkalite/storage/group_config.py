@@ -45,7 +45,9 @@ def alter(snapshot: Snapshot, group_id: str, changes: Mapping[str, Any]) -> list
         return []
 
     if not old_settings and secondary.total(snapshot.lmdb_transaction, secondary.CONFIGURED_GROUPS) >= MAX_GROUPS:
-        raise ConfigError(f"{MAX_GROUPS} groups have settings, which is the limit: delete those of unused groups")
+        raise ConfigError(
+            f"{MAX_GROUPS} groups have settings, which is the limit: delete the settings of unused groups"
+        )
 
     value = [group_id, new_settings] if new_settings else None
     return catalog.appends_of([(_key(group_id), value)])

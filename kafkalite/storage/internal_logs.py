@@ -88,7 +88,9 @@ def records_of(
         if batch_row is None:
             batch_row = index.batch_at(transaction, DELAYED_LOG, offset)
             if batch_row is None:
-                raise CorruptRecordError(f"a scheduled record at offset {offset} of log 4 is missing: repair the store")
+                raise CorruptRecordError(
+                    f"a scheduled record at offset {offset} of log 4 is missing: run `kafkalite repair`"
+                )
             batches_by_offset[offset] = batch_row
 
         record_value = batch_reads.read_part(journal, DELAYED_LOG, batch_row, value_start, size)

@@ -230,7 +230,7 @@ def _check_is_store_file(place: Place) -> None:
     if not place.file.is_file():
         raise NotAStoreError(f"{place.file} is not a regular file: choose a new or empty path")
     if not place.is_directory and place.file.name == SUPERBLOCK_NAME:
-        raise NotAStoreError(f"{place.file} is a part of the store {place.directory}: open that")
+        raise NotAStoreError(f"{place.file} is a part of the store {place.directory}: open that directory instead")
 
 
 def _open_locked(
@@ -254,7 +254,10 @@ def _open_locked(
     if block is None:
         _check_is_empty(place, fd)
         if settings is None:
-            raise StoreNotFoundError(f"the store at {place.path} was never finished: open it with create=True")
+            raise StoreNotFoundError(
+                f"the store at {place.path} was never finished (its file is empty, or its creation was interrupted): "
+                "open it with create=True"
+            )
         block = _create(place, fd, settings)
         place.correct_access(access)
 
@@ -368,7 +371,10 @@ def _check_can_join(place: Place, block: Superblock) -> None:
     if not block.index_inode or _inode(place.index) != block.index_inode:
         raise index_replaced_error(place.index)
     if block.state is SuperblockState.FAILED:
-        raise StoreFailedError(f"{place.path} failed: close it in all processes, then open it again, which rebuilds it")
+        raise StoreFailedError(
+            f"{place.path} failed, and cannot be used until it has recovered: close it in all processes, then open it "
+            "again, which rebuilds its index"
+        )
 
     for name in (shared_page.FILE_NAME, member_file.DIRECTORY):
         if not disk.path_identity(place.run / name):

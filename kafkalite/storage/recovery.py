@@ -249,8 +249,8 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
         return SegmentPath(path, unreachable)
 
     raise CorruptRecordError(
-        f"segment {era_segment}, with which the journal's era began, is missing or damaged, or one between it and the "
-        "newest: restore it, or a backup, or salvage the intact records with `kafkalite repair`"
+        f"segment {era_segment} of the journal, or a segment between it and the newest one, is missing or damaged: "
+        "restore that segment or a backup, or salvage the intact records with `kafkalite repair`"
     )
 
 

@@ -349,7 +349,7 @@ def run_directory_removed(run_directory: Path | None) -> StoreFailedError:
     """Create the error for a store whose processes can no longer find each other."""
     return StoreFailedError(
         f"{run_directory}, or a part of it, was removed while the store is open: close the store in all processes, "
-        "then reopen it. That directory has no records"
+        "then reopen it. No records are lost, because that directory holds none"
     )
 
 

@@ -39,7 +39,9 @@ class TaskContext:
         """
         with self._lock:
             if self._has_ended:
-                raise TransactionStateError(f"{self.state} has ended: use its transaction before it returns")
+                raise TransactionStateError(
+                    f"{self.state} has ended: use context.transaction only until the task's function returns"
+                )
             if self._transaction is None:
                 self._transaction = self._tasks.transaction().__enter__()
                 task_transactions.add(self._transaction)

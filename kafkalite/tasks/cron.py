@@ -195,7 +195,9 @@ class Schedule:
             return []
 
         progress.first_seen[self._timetable.key] = time
-        return [f"starts from now, without the run of {due}, because the pools have not had it since {absent_since}"]
+        return [
+            f"starts from now, without the run of {due}, because no pool has had this schedule since {absent_since}"
+        ]
 
     def _enqueue(self, task_store: TaskStore, tx: Transaction, progress: Progress, due: datetime) -> list[str]:
         """Enqueue the run of a due time, unless it must yield to the previous one. Return the warnings."""
@@ -301,7 +303,7 @@ class Scheduler:
         try:
             self._check_roster()
         except KafkaliteError as error:
-            rarely.warning("cron waits for the store: %s", error)
+            rarely.warning("the cron schedules are waiting for the store: %s", error)
 
         for schedule, advance_at in self._advance_at.items():
             if advance_at <= time:

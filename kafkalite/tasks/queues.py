@@ -60,4 +60,4 @@ def check_queues(topics: TaskTopics, queues: Sequence[str], declared: Sequence[s
     for name in queues:
         topic_names = [topics.queue_topic_name(name, level) for level in LEVELS]
         if name not in declared and topics.existing_queue_topics().isdisjoint(topic_names):
-            raise ConfigError(f"there is no queue {name!r}: pass some of {list(declared)}")
+            raise ConfigError(f"there is no queue {name!r}: pass one or more of {list(declared)}")

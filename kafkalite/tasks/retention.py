@@ -54,8 +54,8 @@ def apply_ttl(topics: TaskTopics, ttls: dict[str, timedelta]) -> None:
     ttl = max([topics.result_ttl, *ttls.values()])
     if ttl > topics.result_ttl:
         logger.warning(
-            "results stay in the store for %s instead of result_ttl=%s, because %s has stored its own with that: give "
-            "each application a prefix other than %r",
+            "results stay in the store for %s instead of result_ttl=%s, because %s has stored its results with that "
+            "longer result_ttl: give each application a prefix other than %r",
             ttl,
             topics.result_ttl,
             max(ttls, key=ttls.__getitem__),
@@ -116,10 +116,10 @@ def make_room(topics: TaskTopics, new_task: TaskState | None = None) -> bool:
         return False
 
     rarely.warning(
-        "the store is full: deleted the %d oldest successful results of %r to make room; raise max_store_bytes, "
-        "shorten result_ttl, or use discard_result=True",
-        len(records),
+        "the store is full: deleted the oldest successful results of %r (%d in total) to make room; raise "
+        "max_store_bytes, shorten result_ttl, or use discard_result=True",
         topics.prefix,
+        len(records),
     )
     with suppress(KafkaliteError):  # Then they expire as scheduled.
         _delete_arguments(topics, [_state_in(record) for record in records])

@@ -201,7 +201,9 @@ class Runner:
         elif worker_id == self._id:
             self._requeue(task, "its worker could not store its start or its outcome")
         elif worker_notes.is_excused(self.tasks, state):
-            self._requeue(task, f"worker {worker_id} was ended for another task, or by the shutdown of its pool")
+            self._requeue(
+                task, f"worker {worker_id} was stopped because of another task, or by the shutdown of its pool"
+            )
         else:
             self._count_lost_worker(task)
 
@@ -228,7 +230,8 @@ class Runner:
         state = replace(released(task.state), lost_workers=task.state.lost_workers + 1)
         limit = self._limits.max_lost_workers
         error = errors.WorkerLostError(
-            f"worker {state.worker_ids[-1]} crashed, was killed or lost its connection, {state.lost_workers} of {limit}"
+            f"worker {state.worker_ids[-1]} crashed, was killed or lost its connection (lost worker "
+            f"{state.lost_workers} of {limit} for this task)"
         )
 
         # The worker may only be suspended, so its pool is told to check on it.
@@ -306,7 +309,9 @@ class Runner:
             task = self.tasks.save(task, state)
             if not state.has_lease or not deadline.passed():
                 return task
-            rarely.warning("%s cannot start while a commit takes over %g s", state, MAX_START_SECONDS)
+            rarely.warning(
+                "%s cannot start yet, because the store takes more than %g s for a commit", state, MAX_START_SECONDS
+            )
             if is_pool_stopping():
                 self.tasks.save(task, unstarted(state))
                 raise Defer(0)

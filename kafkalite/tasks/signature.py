@@ -262,7 +262,10 @@ class Signature:
             return value
 
         if dropped := _dropped_fields(msgspec.json.decode(data), msgspec.json.decode(kept)):
-            raise DeserializationError(f"{self._describe(name)} has the field {min(dropped)!r}, and its type does not")
+            raise DeserializationError(
+                f"{self._describe(name)} has the field {min(dropped)!r}, and its type does not: run the task in a "
+                "worker whose version of that type has the field"
+            )
         return value
 
     def _decode(self, name: str, data: Raw) -> Any:

@@ -149,7 +149,7 @@ class TaskStore:
         """Implement `Tasks.find`."""
         statuses = statuses or get_args(Status)
         if not set(statuses) <= set(get_args(Status)):
-            raise ConfigError(f"statuses={statuses!r} is not valid: pass some of {get_args(Status)}")
+            raise ConfigError(f"statuses={statuses!r} is not valid: pass one or more of {get_args(Status)}")
 
         def is_selected(state: TaskState) -> bool:
             has_name = name is None or f".{state.name}".endswith(f".{name}")

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from kafkalite.backend import Backend, Member
 from kafkalite.common.backoff import Backoff
+from kafkalite.log import plural
 from kafkalite.model import TopicPartition
 from kafkalite.system import clock
 from kafkalite.workers.link import SupervisorLink
@@ -58,7 +59,7 @@ class Burst:
         if unfinished:
             self._check_count += 1
             if self._check_count == PATIENT_CHECKS:
-                text = f"waiting for the other members of the group: {len(unfinished)} partitions left"
+                text = f"waiting for the other members of the group: {plural(len(unfinished), 'partition')} left"
                 self._link.log(logging.INFO, text)
             clock.sleep(CHECK_BACKOFF.delay(self._check_count))
             self._member_ends = None

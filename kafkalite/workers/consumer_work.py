@@ -430,7 +430,7 @@ class ConsumerWork:
     def _check_history(self, taken: Taken, history: History) -> bool:
         """Return whether the first record may run now. Otherwise it is discarded or delayed."""
         if history.attempts >= self._job.max_attempts:
-            reason = f"failed {history.attempts} times, most recently by exceeding {history.exceeded_limit}"
+            reason = _failure_reason(history.attempts, f"by exceeding {history.exceeded_limit}")
             self._discard(taken, reason, history.attempts, failure_with_stack(reason, history.stack))
             return False
         if history.crashes >= MAX_CRASHES and history.has_crashed_alone:
@@ -670,7 +670,9 @@ class ConsumerWork:
         what = f"a batch of {count} records from {position_text(record[:3])} failed"
         seconds = self._requested_delay(attempt, record, failure)
         if seconds is None:
-            self._link.log(logging.INFO, f"{what}: {failure.text}; running its halves")
+            self._link.log(
+                logging.INFO, f"{what}: {failure.text}; retrying it in two halves, to find the record that fails"
+            )
             state.history.halve_batch(record.offset, count)
             self._link.send(BatchFailed(state.log_id, record.offset, count))
             self.put_back(attempt)
@@ -703,7 +705,7 @@ class ConsumerWork:
         """Do nothing: the supervisor counts the exit as a crash."""
 
     def discard(self, attempt: Attempt, failure: AttemptFailure) -> None:
-        reason = f"failed {attempt.number} times, most recently with {failure.text}"
+        reason = _failure_reason(attempt.number, f"with {failure.text}")
         self._discard(self._end(attempt), reason, attempt.number, failure, attempt.error)
 
     def _discard(
@@ -786,6 +788,13 @@ class ConsumerWork:
         if is_searching or not self._job.handling.orders_by_key:
             self._unmark(taken, 0)
         self._order.delay(taken, due_ms)
+
+
+def _failure_reason(attempts: int, cause: str) -> str:
+    """Say how often a record has failed. `cause` describes the last failure, as in "with ValueError: too large"."""
+    if attempts == 1:
+        return f"failed once {cause}"
+    return f"failed {attempts} times, most recently {cause}"
 
 
 def _due_ms(seconds: float) -> int:

@@ -346,7 +346,10 @@ def _wait_for_due_records(backend: Backend, topics: Iterable[TopicState]) -> Non
                 awaited_key = first_key
                 deadline = clock.Deadline(DEFAULT_TIMEOUT)
             elif deadline.passed():
-                raise WorkerError(f"the due records of topic {topic.name!r} are not delivered: see the store's log")
+                raise WorkerError(
+                    f"scheduled records of topic {topic.name!r} are due, but the store is not delivering them: look "
+                    "for the cause in the log of the process or server that has the store open"
+                )
             clock.sleep(DUE_POLL_SECONDS)
 
     # A delivered record leaves the schedule at its commit, but is in its topic's offsets only after the flush.
@@ -388,7 +391,8 @@ def recording_signals(received: list[int]) -> AbstractContextManager[None]:
 def _refuse_entered(group: AnyGroup, *, is_entered: bool) -> None:
     if is_entered:
         raise ConcurrentUseError(
-            f"group {group.group_id!r} is entered: run() starts members of its own, so call it outside `with`"
+            f"group {group.group_id!r} is already in use in a `with` block: run() starts members of its own, so call "
+            "it outside `with`"
         )
 
 

@@ -157,7 +157,7 @@ class Supervisor:
         if self._failure is not None:
             raise self._failure
         if self._signals and self._hooks.until is not None and not self._has_reached_end:
-            _log.warning("stopped before the end: records may be left")
+            _log.warning("the pool was stopped before the end of its topics: records may be left unprocessed")
             raise _interruption(self._signals[0])
         return self.status()
 
@@ -565,7 +565,7 @@ class Supervisor:
         text += f" with {call.name} in flight"
         if self._group.has_exclusive_partitions and call.record_count == 1:
             crashes = self._histories[call.log_id].of(call.offset).crashes
-            text += f", {min(crashes, MAX_CRASHES)} of {MAX_CRASHES}"
+            text += f", crash {min(crashes, MAX_CRASHES)} of {MAX_CRASHES} for this record"
         return text
 
     def _count_timeout(self, process: WorkerProcess, timeout: Timeout) -> None:
@@ -659,7 +659,10 @@ class Supervisor:
         """Record that the in-flight records of these workers are not at fault if they are killed."""
         names = {process: [call.name for call in process.calls()] for process in workers}
         busy_processes = [process for process in names if names[process]]
-        with _warning_of("a kill would count against the in-flight records"):
+        with _warning_of(
+            "the pool could not record that its in-flight records are not at fault, so killing their workers would "
+            "count against those records"
+        ):
             for process in busy_processes:
                 self._group.prepare_kill(process, timeouts=())
 

@@ -633,7 +633,9 @@ def _deserialize_one(source: Source, acquired: AcquiredRecord) -> AcquiredRecord
         value = source.value.deserialize(record.value)
     except DeserializationError as error:
         location = f"topic {record.topic!r}, partition {record.partition}, offset {record.offset}"
-        record_error = DeserializationError(f"{location}: {error}; asking for more rejects it", record)
+        record_error = DeserializationError(
+            f"{location}: {error}; the record is rejected when you ask for more records", record
+        )
         record_error.__cause__ = error
         return acquired._replace(error=record_error)
 

@@ -28,8 +28,8 @@ def given_group_settings(settings: Mapping[str, Any], dotted: ConfigMapping | No
     config.check_assignor(all_settings["partition_assignment_strategy"])
     if all_settings["dead_letter"] is not None and not all_settings["enable_auto_commit"]:
         raise ConfigError(
-            "dead_letter= commits offsets, and enable_auto_commit=False leaves that to you: pass on_error='skip', or "
-            "catch DeserializationError and send its .record yourself"
+            "dead_letter= commits offsets, so it cannot be used with enable_auto_commit=False: pass on_error='skip', "
+            "or catch DeserializationError and send its .record yourself"
         )
     return all_settings
 
@@ -99,7 +99,10 @@ def check_dead_letter(backend: Backend, name: str, sources: Collection[str]) -> 
             continue
         except StorePermissionError:
             log().warning(
-                "cannot check that %r keeps dead letters: allow DESCRIBE_CONFIGS on the topic %r", name, topic_name
+                "cannot check that the settings of topic %r allow it to keep dead letters: allow DESCRIBE_CONFIGS on "
+                "the topic %r",
+                name,
+                topic_name,
             )
 
     if name in settings_by_topic:

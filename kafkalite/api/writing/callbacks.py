@@ -48,4 +48,6 @@ class Callbacks:
         # With a short timeout, even an idle thread may not respond in time. That alone is no error.
         has_running_callback = timed_out and bool(self._unfinished)
         if has_running_callback or any(batch.has_callbacks for batch in completing):
-            raise KafkaTimeoutError("a delivery's callback is still running: allow more time")
+            raise KafkaTimeoutError(
+                "a delivery's callback is still running: allow more time, or check why the callback is slow"
+            )

@@ -30,7 +30,7 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
-from kafkalite.log import Outage
+from kafkalite.log import Outage, plural
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
@@ -166,9 +166,10 @@ class CommitQueue:
         queued_batches = batches.intersection(self.waiting())
         pending_count = sum(batch.count for batch in queued_batches if not batch.has_outcome)
         if pending_count:
+            verb = "was" if pending_count == 1 else "were"
             raise KafkaTimeoutError(
-                f"{pending_count} records were not committed in the time allowed, and may still be: allow more time, "
-                f"or fix the cause ({error})"
+                f"{plural(pending_count, 'record')} {verb} not committed in the time allowed, and may still be: allow "
+                f"more time, or fix the cause ({error})"
             ) from error
 
         self._callbacks.wait(deadline, queued_batches)

@@ -40,12 +40,31 @@ def acl() -> None:
 def resource_options(command: F) -> F:
     """Add the options that select ACLs."""
     for option in (
-        click.option("--deny", is_flag=True, help="DENY rules, which take precedence over ALLOW rules."),
+        click.option(
+            "--deny", is_flag=True, help="Apply to DENY rules instead of ALLOW rules. DENY rules take precedence."
+        ),
         click.option("--host", metavar="IP", help="Only for clients at this address."),
         click.option("--everything", is_flag=True, help="All topics, groups and transactional ids, and the server."),
-        click.option("--cluster", is_flag=True, help="The server: users, ACLs, quotas, new topics."),
-        click.option("--transactional-id", "transactional_ids", metavar="ID", multiple=True, help="Like --topic."),
-        click.option("-g", "--group", "groups", metavar="GROUP", multiple=True, help="Like --topic."),
+        click.option(
+            "--cluster",
+            is_flag=True,
+            help="The server itself, Kafka's CLUSTER resource: managing users, ACLs and quotas, and creating topics.",
+        ),
+        click.option(
+            "--transactional-id",
+            "transactional_ids",
+            metavar="ID",
+            multiple=True,
+            help="A transactional id; * and prefixes work as in --topic. May be repeated.",
+        ),
+        click.option(
+            "-g",
+            "--group",
+            "groups",
+            metavar="GROUP",
+            multiple=True,
+            help="A group's name; * and prefixes work as in --topic. May be repeated.",
+        ),
         click.option(
             "-t",
             "--topic",
@@ -105,7 +124,7 @@ def add(store: str, user: str, operations: Sequence[str], host: str | None, *, d
         message = "from now on, users may do only what ACLs allow"
         users_without_acl = [name for name in users if f"User:{name}" not in principals]
         if users_without_acl and "User:*" not in principals:
-            message += f"; no ACL names {', '.join(users_without_acl)}"
+            message += f"; users without an ACL: {', '.join(users_without_acl)}"
         output.print_message(message)
 
 

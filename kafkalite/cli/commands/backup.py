@@ -30,7 +30,7 @@ from kafkalite.system import signals
 )
 @store_argument
 @click.argument("target", type=click.Path())
-@click.option("--check", "is_checked", is_flag=True, help="Then verify all records of the backup.")
+@click.option("--check", "is_checked", is_flag=True, help="After copying, verify all records of the backup.")
 @click.option("-f", "--follow", is_flag=True, help="With a URL: keep uploading new commits until SIGTERM or Ctrl-C.")
 @uploader_options()
 @json_option

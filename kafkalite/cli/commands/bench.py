@@ -148,7 +148,9 @@ def shared_options(command: Callable[..., Any]) -> Callable[..., Any]:
             help="Use this store, and keep the written records in it. The default is a temporary store. "
             f"{ENVIRONMENT} is ignored.",
         ),
-        click.option("--topic", default="bench", show_default=True, metavar="TOPIC", help="The topic."),
+        click.option(
+            "--topic", default="bench", show_default=True, metavar="TOPIC", help="The topic to use for the benchmark."
+        ),
         click.option(
             "--durability",
             type=click.Choice(["commit", "interval", "none"]),
@@ -263,7 +265,7 @@ def _appended(topic: kafkalite.Topic[Any, Any], load: Load, batch: int) -> Resul
 def consume(*, as_json: bool, **options: Any) -> None:
     """Read records back; latency is that of a batch.
 
-    Records are written first, unless the topic has --num-records already.
+    If the topic has fewer records than --num-records, the missing ones are written first.
     """
     load = Load(options["num_records"], options["record_size"], -1)
     with _store(options) as (store, topic):

@@ -12,6 +12,7 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.cli.output import print_fields, print_heading, print_json, print_line, print_message, print_table, size
 from kafkalite.cli.progress_bar import progress_callback
+from kafkalite.log import plural
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.reports import CheckReport
 
@@ -26,7 +27,7 @@ def check(store: str, *, as_json: bool) -> None:
     """Read and verify a whole store: every record, every offset, every row of the index.
 
     Other processes may keep using the store. A store that cannot be opened is read as far as possible, and the output
-    says what `repair` would do. Nothing is changed. Exit status 0: no damage; 1: damage.
+    says what `repair` would do. Nothing is changed. The exit status is 1 if there is damage, and 0 if there is none.
     """
     with progress_callback(f"reading {store}", "bytes") as on_progress:
         report = kafkalite.check(store, progress=on_progress)
@@ -89,7 +90,7 @@ def _print(store: str, report: CheckReport) -> None:
     print_fields(
         {
             "store": store,
-            "result": "ok" if report.ok else f"{len(report.problems)} problems",
+            "result": "ok" if report.ok else plural(len(report.problems), "problem"),
             "segments": report.segments,
             "batches": report.frames,
             "records": report.records,

@@ -47,13 +47,14 @@ peers_option = click.option(
     "--peers",
     required=True,
     metavar="NAME=ADDRESS,…",
-    help="All hosts, listed identically on each: a name and an address, with a port unless it is 9092.",
+    help="The names and addresses of all hosts. Pass the same list on every host. The default port is 9092.",
 )
 etcd_option = click.option(
     "--etcd",
     multiple=True,
     metavar="URL",
-    help="A member of an existing etcd cluster. May be repeated. By default, each host runs its own etcd.",
+    help="The URL of a member of an existing etcd cluster, which the hosts use to elect their leader. May be repeated. "
+    "By default, each host runs its own etcd.",
 )
 secret_option = click.option(
     "--secret",
@@ -97,7 +98,8 @@ def cluster() -> None:
     "--registry-port",
     type=click.IntRange(0, 65535),
     metavar="PORT",
-    help="Also serve a schema registry on this port. It is a client of the hosts: --command-config has its login.",
+    help="Also serve a schema registry on this port. It connects to the hosts as a Kafka client, so pass its login "
+    "with --command-config.",
 )
 @http_port_option
 @command_config_option
@@ -202,7 +204,8 @@ def _run_with_registry(host: Host, start: Callable[[contextlib.ExitStack], None]
     "source",
     type=NonEmptyPath(),
     metavar="FILE",
-    help="An existing secret to extend to these addresses. Hosts and clients that have it accept the new one.",
+    help="Derive the new secret from this existing one, for example to add an address. Hosts and clients that have the "
+    "existing secret accept the new one.",
 )
 def secret(file: str, *, peers: str, source: str | None) -> None:
     """Create the secret that hosts use to authenticate each other and to encrypt their traffic.
@@ -221,7 +224,7 @@ def secret(file: str, *, peers: str, source: str | None) -> None:
 def status(address: str, *, secret: Secret | None, as_json: bool) -> None:
     """Show which host leads, which are in sync, and what is wrong with the others. ADDRESS is that of any host.
 
-    Exit status 0: a host leads, and all are in sync and have no problem. 1: the cluster is degraded.
+    The exit status is 0 if there is a leader and all hosts are in sync and healthy, and 1 if the cluster is degraded.
     """
     rows = summarize(request_cluster_status(address, secret))
     if as_json:
@@ -261,7 +264,10 @@ def replace(name: str, *, peers: str, secret: Secret | None, etcd: tuple[str, ..
 @secret_option
 @etcd_option
 @click.option(
-    "--force", is_flag=True, help="Continue without hosts that may have the only copy of acknowledged records."
+    "--force",
+    is_flag=True,
+    help="Continue even if hosts are missing, or etcd still has the store's data. Acknowledged records that only the "
+    "missing hosts have are lost.",
 )
 def recover(*, peers: str, secret: Secret | None, etcd: tuple[str, ...], force: bool) -> None:
     """Recover a replicated store whose etcd has lost its data. Start all hosts first.

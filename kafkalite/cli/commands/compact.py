@@ -8,6 +8,7 @@ from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.cli.output import print_fields, print_json, print_message, size
 from kafkalite.cli.progress_bar import progress_callback
+from kafkalite.log import plural
 
 
 @click.command(
@@ -40,9 +41,9 @@ def compact(store: str, *, purge: bool, as_json: bool) -> None:
     else:
         print_fields(
             {
-                "expired": f"{report.expired:,} records",
-                "superseded": f"{report.superseded:,} records",
-                "merged": f"{report.merged:,} batches",
+                "expired": plural(report.expired, "record"),
+                "superseded": plural(report.superseded, "record"),
+                "merged": plural(report.merged, "batch", "batches"),
                 "freed": size(report.freed_bytes),
             }
         )

@@ -64,8 +64,8 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     "-k",
     "--key",
     metavar="KEY",
-    help="Print only the records of this key; -o -10 is its last ten. With key.index=true, this reads no other "
-    "records, and only the key's partition unless --partition is given.",
+    help="Print only the records of this key; add -o -10 for its last ten. If the topic has key.index=true, no other "
+    "records are read, and only the key's partition is searched unless you pass --partition.",
 )
 @click.option(
     "--latest",
@@ -79,12 +79,17 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
     metavar="FORMAT",
     default=PLAIN,
     show_default=True,
-    help=r"How to print a record: %t topic, %p partition, %o offset, %d timestamp, %k key, %v value, %h headers, "
-    r"%K and %V lengths; \n \t \xNN; modifiers %v{hex}, {base64}, {json}, {int}, %d{iso}, %o{big8}.",
+    help=r"How to print a record: %t topic, %p partition, %o offset, %d timestamp, %k key, %v value, %h headers, %K "
+    r"and %V the lengths of key and value. The escapes are \n, \t and \xNN. A modifier in braces changes how a field "
+    r"is printed: %v{hex}, %v{base64}, %v{json}, %v{int}, %d{iso}, or %o{big8} for 8 bytes in big-endian order.",
 )
 @click.option("-Z", "--nulls", is_flag=True, help="Print a null key or value as NULL instead of an empty string.")
 @click.option(
-    "--raw", "is_raw", is_flag=True, help="Ignore the topic's formats and registered schemas, also for --key."
+    "--raw",
+    "is_raw",
+    is_flag=True,
+    help="Do not decode keys and values by the topic's formats or registered schemas, and do not convert --key to the "
+    "topic's key format.",
 )
 @json_option
 def consume(

@@ -74,8 +74,8 @@ def describe(store: str, names: Sequence[str], *, as_json: bool) -> None:
 
     The group's lag is the sum of the LAG column. A partition without a committed offset has no lag, as in Kafka.
 
-    AGE is that of the oldest unprocessed record. Hints say why a group is behind: it is stalled, it has no members, or
-    a record is being retried. Clients of a server have no PID.
+    AGE is the age of the oldest unprocessed record. Hints say why a group is behind: it is stalled, it has no members,
+    or a record is being retried. PID is the process id of a member, and is not shown for clients of a server.
     """
     with open_store(store) as opened:
         listed = {} if names else {info.group_id: info for info in opened.admin.groups()}
@@ -262,7 +262,7 @@ def _known_offsets(
 @click.option("--reset", multiple=True, metavar="NAME", help="Restore the default of a setting. May be repeated.")
 @json_option
 def config(store: str, name: str, *, settings: dict[str, str], reset: Sequence[str], as_json: bool) -> None:
-    """Show the settings that were set on a group, after any changes. The group need not exist yet."""
+    """Show the settings that were set on a group, or change them with -c and --reset. The group need not exist yet."""
     if both := sorted(settings.keys() & set(reset)):
         raise click.UsageError(f"{both[0]} is both set and reset: remove one")
 

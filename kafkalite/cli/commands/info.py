@@ -40,8 +40,8 @@ STATES: Final = {
 def info(store: str, *, as_json: bool) -> None:
     """Show a store: its settings, topics, disk usage, journal, and the processes that have it open.
 
-    The parts under `disk` add up to what `du` reports for the store's files. If space can be reclaimed, the command
-    that does it follows.
+    The parts under `disk` add up to what `du` reports for the store's files. If space can be reclaimed, the output
+    names the command that reclaims it.
 
     `unflushed` is the data that a power failure could lose now; with durability "commit", readers do not see it. Only
     root can see the processes of other users, and a container sees only its own.

@@ -36,7 +36,11 @@ KINDS: Final = {BATCH: "batch", END: "end"}
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite log dump shop.klite", "kafkalite log verify shop.klite"))
 def log() -> None:
-    """Inspect the journal of a store, frame by frame."""
+    """Inspect the journal of a store, frame by frame.
+
+    The journal is the log to which a store appends all its data. It is divided into numbered segments. These consist of
+    frames, each of which holds one record batch or marks the end of its segment.
+    """
 
 
 @log.command(
@@ -48,7 +52,9 @@ def log() -> None:
 )
 @store_argument
 @click.option("--segment", "segments", type=click.IntRange(1), multiple=True, metavar="N", help="Only this segment.")
-@click.option("--topic", "topics", multiple=True, metavar="TOPIC", help="Only frames of this topic, internal or not.")
+@click.option(
+    "--topic", "topics", multiple=True, metavar="TOPIC", help="Only frames of this topic, which may be an internal one."
+)
 @click.option("--records", is_flag=True, help="Also print the records in each batch.")
 @click.option("-n", "--count", type=click.IntRange(min=0), metavar="N", help="Stop after N frames.")
 @json_option
@@ -57,9 +63,12 @@ def dump(
 ) -> None:
     """Print the frames of the journal: position, kind, log, offsets, sizes, times, codec, chain.
 
-    A position is SEGMENT:BYTE. A kind with a + is part of a commit that continues in the next frame. This works on a
-    store that is in use or damaged: it reports damage on standard error, prints the frames after it, and fails at the
-    end.
+    The journal is the log to which a store appends all its data, and a frame holds one record batch. A position is
+    written SEGMENT:BYTE. A + after the kind means that the commit continues in the next frame. The chain is a checksum
+    that also covers the previous frames.
+
+    This works on a store that is in use or damaged: it reports damage on standard error, prints the frames after it,
+    and fails at the end.
     """
     with open_journal(store) as opened:
         logs = LogNames()

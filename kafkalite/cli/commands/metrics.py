@@ -22,7 +22,13 @@ SLEEP_SECONDS: Final = 86400
 )
 @store_or_url_argument
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="The address to listen on.")
-@click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0 picks a free port.")
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=PORT,
+    show_default=True,
+    help="The port to listen on; 0 picks a free one.",
+)
 @click.option(
     "--tls-cert", type=NonEmptyPath(), metavar="FILE", help="Enable TLS with the certificate in this PEM file."
 )

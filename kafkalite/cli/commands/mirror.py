@@ -55,7 +55,12 @@ def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> d
     "--rename", multiple=True, callback=_renames, metavar="OLD=NEW", help="Copy topic OLD to NEW. May be repeated."
 )
 @click.option("--prefix", default="", help="Text to put before the names of the topics that are not renamed.")
-@click.option("--name", default="", help="A permanent name for this mirror. Clones of one store need different names.")
+@click.option(
+    "--name",
+    default="",
+    help="A name for this mirror, which must stay the same in every run. If several sources are copies of the same "
+    "store, give each of their mirrors a different name.",
+)
 @click.option(
     "--sync-settings", is_flag=True, help="Also change the settings and partition counts of topics that exist in TO."
 )
@@ -68,7 +73,12 @@ def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> d
     help="Connection settings for FROM, such as a login, one NAME=VALUE per line.",
 )
 @click.option(
-    "--to-config", "target_config", type=click.File(), callback=read_settings, metavar="FILE", help="The same for TO."
+    "--to-config",
+    "target_config",
+    type=click.File(),
+    callback=read_settings,
+    metavar="FILE",
+    help="Connection settings for TO, in the format of --from-config.",
 )
 def mirror(source: str, target: str, *, once: bool, topics: tuple[str, ...], **options: Any) -> None:
     """Copy topics from FROM to TO, each record exactly once, and follow new records until Ctrl-C.

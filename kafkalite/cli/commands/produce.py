@@ -56,10 +56,10 @@ Read = Callable[[bytes], Line]
     "template",
     metavar="FORMAT",
     help=r"The line format: %v value, %k key, %p partition, %d timestamp in ms, %t topic, %h headers (a=1,b=2), with "
-    r"separators between them; %v{hex}, %v{base64}. The default is %v\n.",
+    r"separators between them. Write %v{hex} or %v{base64} for a value in that encoding. The default is %v\n.",
 )
 @click.option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at this text.")
-@click.option("--json", "is_json", is_flag=True, help="A line is a JSON object, as `consume --json` prints it.")
+@click.option("--json", "is_json", is_flag=True, help="Read each line as a JSON object, as `consume --json` prints it.")
 @click.option("--table", type=click.Choice(TABLES), help="Read a table of this format, whatever the file's name.")
 @click.option("--key-column", metavar="NAME", help="The table's column with the keys.")
 @click.option("--timestamp-column", metavar="NAME", help="The table's column with the timestamps.")
@@ -67,7 +67,7 @@ Read = Callable[[bytes], Line]
 @click.option(
     "-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for each record. May be repeated."
 )
-@click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="The partition of all records.")
+@click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="Send all records to this partition.")
 @click.option("-z", "--compression", type=click.Choice(["none", "zstd"]), help="The compression codec.")
 @click.option("-Z", "--nulls", is_flag=True, help="Send empty values and keys as nulls (tombstones).")
 @click.option("--delay", metavar="DURATION", help="Deliver each record after this time, such as 30s or 1h30m.")
@@ -103,8 +103,9 @@ def produce(
     Text is converted to the topic's key.format and value.format: write an integer as digits, and MessagePack as JSON.
     Hexadecimal, base64 and the output of `consume --json` are sent unchanged.
 
-    Without these options, a file named *.csv, *.tsv (with a header; also .gz, .zst) or *.parquet is a table. Each row
-    becomes a JSON object. That needs the `sql` extra.
+    Without --format, --key-delimiter and --json, a file named *.csv, *.tsv or *.parquet is read as a table, and each
+    row becomes a JSON object. CSV and TSV files need a header row, and may be compressed (.gz, .zst). Reading tables
+    needs the `sql` extra.
 
     -c sets producer settings, such as -c linger.ms=100.
     """
@@ -123,7 +124,10 @@ def produce(
     table_formats = [_table_format(name, table, has_lines=has_lines) for name in names]
     has_only_tables = all(table_formats)
     if not has_only_tables and (any(table_formats) or key_column or timestamp_column):
-        raise click.UsageError("not every input is a table: pass --table, or send lines in a command of their own")
+        raise click.UsageError(
+            "not every input is a table: pass --table to read all as tables, or send the other inputs in a separate "
+            "command, without --key-column and --timestamp-column"
+        )
     has_line_options = has_lines or common != Line() or partition is not None or nulls or delay or settings
     if has_only_tables and has_line_options:
         raise click.UsageError(

@@ -25,7 +25,9 @@ OUTCOMES = {
     ),
 )
 @store_argument
-@click.option("--dry-run", is_flag=True, help="Only print what a repair would do. Exit status 1 if it is needed.")
+@click.option(
+    "--dry-run", is_flag=True, help="Only print what a repair would do. The exit status is 1 if a repair is needed."
+)
 @json_option
 def repair(store: str, *, dry_run: bool, as_json: bool) -> None:
     """Repair a store that no process has open.

@@ -41,13 +41,15 @@ def _time(_context: click.Context, _option: click.Parameter, text: str | None) -
     "--until",
     metavar="TIME",
     callback=_time,
-    help="Restore only what was uploaded by then: a time (in UTC, unless it has a time zone), or -1h before now.",
+    help="Restore only what was uploaded by this time, such as 2026-03-01T09:30 (in UTC, unless it has a time zone), "
+    "or -1h for an hour ago.",
 )
 @click.option(
     "--clock",
     "wrong_clock",
     type=click.Choice(["ahead", "behind"]),
-    help="If the uploader's clock went back near --until: whether it was ahead before that, or behind after it.",
+    help="Needed only if the clock of the machine that made the backup was set back near the time of --until. Pass "
+    "ahead if the clock was wrong before it was set back, or behind if it was wrong afterward.",
 )
 @json_option
 def restore(
@@ -55,9 +57,9 @@ def restore(
 ) -> None:
     """Create a store from a continuous backup, and check it.
 
-    URL is that of `kafkalite backup`, and TARGET must not exist. The store ends at a commit boundary, and has the group
-    offsets of that moment. A TARGET without a suffix, or with a trailing separator, is a directory. An interrupted
-    restore leaves TARGET-unfinished, never a partial TARGET.
+    URL is where `kafkalite backup` has uploaded the backup. TARGET is the path of the new store, and must not exist.
+    The store ends at a commit boundary, and has the group offsets of that moment. A TARGET without a suffix, or with a
+    trailing separator, is a directory. An interrupted restore leaves TARGET-unfinished, never a partial TARGET.
     """
     require_extra("kafkalite.backup")
     from kafkalite import backup  # noqa: PLC0415  (it needs the extra)

@@ -95,7 +95,7 @@ PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compile
     "--registry-port",
     type=click.IntRange(0, 65535),
     metavar="PORT",
-    help="Also serve a schema registry on this port; Confluent's is 8081.",
+    help="Also serve a schema registry on this port; the usual one is 8081.",
 )
 @http_port_option
 @click.option("--sql", "runs_sql", is_flag=True, help="Also run the persistent SQL queries of the store.")
@@ -118,16 +118,17 @@ def serve(
     """Serve a store to Kafka clients, as a single-broker cluster.
 
     The store is created if it is missing. Other processes may keep using it directly. SIGTERM and Ctrl-C stop the
-    server after it has answered in-flight requests. `:memory:` is a new store that is deleted then, and `-c` also takes
-    its store settings.
+    server after it has answered in-flight requests. If STORE is `:memory:`, the server uses a temporary store that is
+    deleted when it stops, and `-c` takes store settings as well as server settings.
 
     When everything is ready, standard output gets one line of JSON, with `bootstrap`, `path`, `registry` and `metrics`.
-    What is not served is null.
+    `registry` and `metrics` are null if they are not served.
 
     If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
     Listening on a non-loopback address requires users and TLS.
 
-    With kafka://HOST:PORT of a kafkalite server or replicated store, only the schema registry and --sql run.
+    STORE may also be the kafka://HOST:PORT of a kafkalite server or replicated store. The command then starts no
+    broker, and runs only the schema registry (--registry-port) and the persistent queries (--sql).
     """
     if is_url(store) and registry_port is None and not runs_sql:
         raise click.UsageError(f"{store} is already served: pass a path, or add --registry-port to run only a registry")

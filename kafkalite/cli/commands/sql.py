@@ -44,7 +44,9 @@ STOP_SECONDS: Final = 8.0
 )
 @store_or_url_argument
 @click.argument("query", required=False)
-@click.option("--run", is_flag=True, help="Run the persistent queries until SIGTERM or Ctrl-C, after QUERY if any.")
+@click.option(
+    "--run", is_flag=True, help="Run the persistent queries until SIGTERM or Ctrl-C. If you pass QUERY, it runs first."
+)
 @click.option("--once", is_flag=True, help="Stop --run or an INSERT once it has read all existing records.")
 @click.option(
     "-o",
@@ -67,8 +69,8 @@ def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | Non
     quotes: "order-events". COPY (SELECT …) TO 'FILE.parquet' exports a result, as --output does.
 
     A query that ends in EMIT CHANGES prints each change as it arrives, until Ctrl-C. CREATE STREAM … AS and CREATE
-    TABLE … AS store such a query, and --run runs all stored queries. INSERT INTO topic SELECT … EMIT CHANGES runs in
-    the foreground, and prints its progress.
+    TABLE … AS store such a query as a persistent query, and --run runs all persistent queries. INSERT INTO topic
+    SELECT … EMIT CHANGES runs in the foreground, and prints its progress.
     """
     if as_csv and as_json:
         raise click.UsageError("--csv and --json both set the format: omit one")

@@ -38,14 +38,20 @@ def tasks() -> None:
 
 @tasks.command(cls=ServiceCommand, section="tasks.run", epilog=examples("kafkalite tasks run shop:app --workers 4"))
 @click.argument("app", metavar="MODULE:NAME")
-@click.option("-w", "--workers", default=1, show_default=True, metavar="N", help="Worker processes.")
-@click.option("--concurrency", default=1, show_default=True, metavar="N", help="Tasks that each runs at a time.")
-@click.option("-q", "--queue", "queues", multiple=True, metavar="NAME", help="Run only this queue. May be repeated.")
-@click.option("--burst", is_flag=True, help="Exit once no task is due or waits for a retry.")
+@click.option("-w", "--workers", default=1, show_default=True, metavar="N", help="The number of worker processes.")
+@click.option(
+    "--concurrency", default=1, show_default=True, metavar="N", help="How many tasks each worker runs at a time."
+)
+@click.option(
+    "-q", "--queue", "queues", multiple=True, metavar="NAME", help="Run only the tasks of this queue. May be repeated."
+)
+@click.option("--burst", is_flag=True, help="Exit once no task is due and none is waiting for a retry.")
 @click.option("--max-jobs", type=int, metavar="N", help="Replace a worker with a new process after this many tasks.")
 @click.option("--reload", is_flag=True, help="Restart when a Python file below the working directory changes.")
 def run(app: str, **options: Any) -> None:
     """Run the tasks and the cron schedules of a `Tasks` object, in worker processes.
+
+    MODULE:NAME says where the object is: shop:app is the variable `app` in the module `shop`.
 
     After SIGTERM or Ctrl-C, workers finish their running tasks. A second signal kills them.
     """
@@ -72,17 +78,27 @@ def _time(text: str) -> datetime:
 
 
 def _filters(command: F) -> F:
-    click.option("--prefix", help="Only the tasks of this application, such as django.default.")(command)
-    click.option("--until", type=_time, metavar="TIME", help="Only those before this time.")(command)
-    click.option("--since", type=_time, metavar="TIME", help="Only those since 90m, 1d or 2026-01-05T09:30.")(command)
-    click.option("--name", help="Only tasks with this name, with or without its module.")(command)
-    return click.option("--status", multiple=True, type=STATUS, help="Only this status. May be repeated.")(command)
+    for option in (
+        click.option("--prefix", help="Only tasks of the application with this prefix, such as django.default."),
+        click.option("--until", type=_time, metavar="TIME", help="Only tasks before this time, written as in --since."),
+        click.option(
+            "--since",
+            type=_time,
+            metavar="TIME",
+            help="Only tasks since this time: a duration before now, such as 90m or 1d, or a time in UTC, such as "
+            "2026-01-05T09:30.",
+        ),
+        click.option("--name", help="Only tasks with this name, with or without its module."),
+        click.option("--status", multiple=True, type=STATUS, help="Only tasks with this status. May be repeated."),
+    ):
+        command = option(command)
+    return command
 
 
 def _find_tasks(store: Store, status: Sequence[Status], prefix: str | None, **filters: Any) -> Iterator[StoredTask]:
     known = prefixes(store)
     if prefix not in (None, *known):
-        raise CommandFailedError(f"{store.location} has no tasks with the prefix {prefix!r}: it has {known}")
+        raise CommandFailedError(f"{store.location} has no tasks with the prefix {prefix!r}: its prefixes are {known}")
     applications = [TaskStore(store, name) for name in known if prefix in (None, name)]
     parts = [zip(repeat(application), application.find(*status, **filters)) for application in applications]
     return heapq.merge(*parts, key=lambda pair: pair[1].time, reverse=True)
@@ -99,7 +115,13 @@ def _by_id(store: Store, task_id: str) -> StoredTask:
 @tasks.command("list", epilog=examples("kafkalite tasks list jobs.klite --status failed --since 1d"))
 @store_or_url_argument
 @_filters
-@click.option("-n", "--limit", type=click.IntRange(0), metavar="N", help="Default: 50 on a terminal, otherwise all.")
+@click.option(
+    "-n",
+    "--limit",
+    type=click.IntRange(0),
+    metavar="N",
+    help="List at most N tasks. The default is 50 on a terminal, and otherwise all.",
+)
 @json_option
 def list_(store: str, *, limit: int | None, as_json: bool, **filters: Any) -> None:
     """List tasks, newest first. A task's time is when it finished, or else when it was enqueued."""
@@ -118,7 +140,7 @@ def list_(store: str, *, limit: int | None, as_json: bool, **filters: Any) -> No
                 output.print_line(line.rstrip())
 
         if next(matching, None) is not None:
-            output.print_message("there are more: raise --limit")
+            output.print_message("there are more tasks: raise --limit to list them")
         elif not has_printed:
             output.print_message("there are no such tasks")
 
@@ -185,7 +207,7 @@ def _retry(application: TaskStore, state: TaskState) -> str | None:
     if task_id == state.id:
         return None
     if task_id is not None:
-        return f"task {task_id} has its unique key, and will run"
+        return f"task {task_id} has the same unique key, and will run instead"
     if state.status != "FAILED":
         return f"it is {state.status}, not FAILED"
     return "its arguments are gone, or someone else has just retried it"
@@ -198,7 +220,7 @@ def _cancel(application: TaskStore, state: TaskState, *, if_running: bool) -> st
 
     current = application.get(state.id)
     if current is not None and current.is_canceled:
-        return "it was canceled before"
+        return "it was already canceled"
     if current is not None and not current.is_finished:
         return "it has started; pass its id to stop it"
     return "it has already finished"

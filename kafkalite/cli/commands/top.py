@@ -98,7 +98,7 @@ def _fields(view: Mapping[str, Any]) -> dict[str, str]:
     return {
         "store": store,
         "appends": appends,
-        "commits": f"{view['commits_per_s']:,.0f} commits/s, {flushes}, {size(view['unpublished_bytes'])} unflushed",
+        "commits": f"{view['commits_per_s']:,.0f} commits/s, {flushes}, {size(view['unpublished_bytes'])} waiting",
         "disk": f"journal {size(view['journal_bytes'])} in {output.plural(view['segments'], 'segment')}, "
         f"index {size(view['index_bytes'])}",
         "cleaner": f"{cleaner}, {view['removed_per_s']:,.0f} records/s removed",

@@ -55,14 +55,16 @@ def topic() -> None:
     "--partitions",
     type=click.IntRange(1),
     metavar="N",
-    help="Partitions per topic. The default is one, until an application requests more while the topic is empty.",
+    help="The number of partitions of each topic. Without this option, a topic has one, but an application that "
+    "requests more gets them while the topic is still empty.",
 )
 @settings_option
 @click.option("--if-not-exists", is_flag=True, help="Skip existing topics instead of failing.")
 @click.option(
     "--durability",
     type=click.Choice(["commit", "interval", "none"]),
-    help="The store's durability, if this command creates it. The default is commit.",
+    help="When the store flushes records to disk, if this command creates it: before each acknowledgement (commit, the "
+    "default), within about a second (interval), or only on request and on closing (none).",
 )
 @json_option
 def create(
@@ -100,7 +102,8 @@ def create(
 def list_(store: str, *, match: str, as_json: bool) -> None:
     """List the topics of a store, with their partition and record counts, and their disk space.
 
-    The whole store's disk space follows, as in `kafkalite info`. In a pipe, that goes to standard error.
+    The disk space of the whole store is printed after the list, as in `kafkalite info`. If the output is piped, it goes
+    to standard error.
 
     On Apache Kafka, and for a local store with very many batches, offsets are counted instead of records. Apache Kafka
     reports no sizes.
@@ -135,7 +138,7 @@ def list_(store: str, *, match: str, as_json: bool) -> None:
 def describe(store: str, names: Sequence[str], *, shows_all: bool, as_json: bool) -> None:
     """Show the offsets of the specified topics, or of all topics, and the settings that differ from the defaults.
 
-    --json always has all settings.
+    With --json, the output includes all settings.
     """
     with open_store(store) as opened:
         for name, handle in successes(names or opened.topics(), partial(get_topic, opened)):
@@ -188,8 +191,14 @@ def _print_topic(handle: kafkalite.Topic[Any, Any], partitions: Sequence[Partiti
 )
 @store_or_url_argument
 @click.argument("name", metavar="TOPIC", shell_complete=complete_topic)
-@click.option("-n", "--limit", type=click.IntRange(1), metavar="N", help="List at most this many. A table has 20.")
-@click.option("--count", "is_count", is_flag=True, help="Print only their number.")
+@click.option(
+    "-n",
+    "--limit",
+    type=click.IntRange(1),
+    metavar="N",
+    help="List at most N records. The default is 20, or all with --json.",
+)
+@click.option("--count", "is_count", is_flag=True, help="Print only the number of scheduled records.")
 @json_option
 def scheduled(store: str, name: str, *, limit: int | None, is_count: bool, as_json: bool) -> None:
     """List the records that are waiting for their due time, the earliest first."""
@@ -314,7 +323,8 @@ def repartition(store: str, names: Sequence[str], *, partitions: int, as_json: b
     must have caught up, and continue with the next new record. If the command is interrupted, the store has either the
     old topic or the new one.
 
-    Keys are placed by murmur2. Producers on librdkafka need partitioner=murmur2_random to keep their order.
+    A key's partition is chosen by its murmur2 hash, as in Kafka's Java client. Producers that are based on librdkafka,
+    such as confluent-kafka, need partitioner=murmur2_random to choose the same partition.
     """
     from kafkalite.cli.service import showing_log  # noqa: PLC0415  (slow to import)
 

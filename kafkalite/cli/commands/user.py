@@ -73,7 +73,7 @@ def list_(store: str, *, as_json: bool) -> None:
 @store_or_url_argument
 @click.argument("name")
 def delete(store: str, name: str) -> None:
-    """Delete a user. A kafkalite server ends its connections at once."""
+    """Delete a user. A kafkalite server closes that user's connections at once."""
     with open_store(store, write=True) as opened:
         opened.admin.delete_user(name)
     output.print_message(f"user {name} deleted")

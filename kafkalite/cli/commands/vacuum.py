@@ -16,8 +16,8 @@ from kafkalite.cli.progress_bar import progress_callback
 def vacuum(store: str, *, as_json: bool) -> None:
     """Erase removed records and their keys, and shrink the store. No process may have the store open.
 
-    This does what `kafkalite compact --purge` does, and rebuilds the index. A single file keeps the greatest length
-    that it ever had, so this command also replaces it by a shorter one.
+    This does what `kafkalite compact --purge` does, and rebuilds the index. The file of a single-file store never
+    gets shorter by itself, so this command also replaces it with a shorter one.
     """
     with progress_callback(f"vacuuming {store}", "bytes") as on_progress:
         report = kafkalite.vacuum(store, progress=on_progress)

@@ -59,7 +59,9 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     except ConfigError as error:
         raise click.BadParameter(str(error)) from error
     except (TypeError, ValueError) as error:
-        raise click.BadParameter(f"{text!r} is not valid: pass seconds, or some of {BACKOFF}") from error
+        raise click.BadParameter(
+            f"{text!r} is not valid: pass a number of seconds, or one or more of the settings {BACKOFF}"
+        ) from error
 
 
 @click.command(
@@ -78,7 +80,12 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
 @store_or_url_argument
 @click.argument("handler", metavar="MODULE:FUNCTION")
 @click.option(
-    "-g", "--group", required=True, metavar="GROUP", shell_complete=complete_group, help="The group of the workers."
+    "-g",
+    "--group",
+    required=True,
+    metavar="GROUP",
+    shell_complete=complete_group,
+    help="The consumer group that the workers join, or with --share the share group.",
 )
 @click.option(
     "-t",
@@ -94,9 +101,14 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--share",
     "is_share_group",
     is_flag=True,
-    help="The group is a share group, a job queue: workers share partitions, without ordering.",
+    help="Use a share group, which works as a job queue: any worker may get any record, and records are not processed "
+    "in order.",
 )
-@click.option("--priority", is_flag=True, help="With --share: take the topics in the order given, not in turns.")
+@click.option(
+    "--priority",
+    is_flag=True,
+    help="With --share: prefer the records of topics that are listed earlier, instead of reading the topics in turn.",
+)
 @click.option(
     "-w",
     "--workers",
@@ -107,7 +119,7 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     default=1,
     show_default=True,
     metavar="N",
-    help="Worker processes.",
+    help="The number of worker processes.",
 )
 @click.option(
     "--concurrency",
@@ -115,8 +127,8 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     default=1,
     show_default=True,
     metavar="N",
-    help="Calls that each worker runs at a time, in threads unless the function is async. At most one per partition, "
-    "unless you pass --ordering key or --share.",
+    help="How many calls of the function each worker runs at a time, in threads unless the function is async. At most "
+    "one call runs per partition, unless you pass --ordering key or --share.",
 )
 @click.option(
     "--ordering",
@@ -133,19 +145,21 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--max-records",
     type=click.IntRange(1, MAX_RECORDS_PER_CALL),
     metavar="N",
-    help="Call the function with batches of up to this many records. With only --max-wait, it is max.poll.records.",
+    help="Call the function with batches of up to this many records. If you pass only --max-wait, the limit is "
+    "max.poll.records.",
 )
 @click.option(
     "--max-wait",
     type=click.FloatRange(min=0),
     metavar="SECONDS",
-    help="Call the function with batches, and wait this long for one to fill. With only --max-records, it is 0.",
+    help="Call the function with batches, and wait this long for one to fill. If you pass only --max-records, there is "
+    "no wait.",
 )
 @click.option(
     "--lifespan",
     metavar="MODULE:FUNCTION",
-    help="Each worker's startup and shutdown: a generator function, or one that returns a context manager. What it "
-    "yields is the second argument of the function.",
+    help="Code that runs when each worker starts and stops: a generator function, or a function that returns a context "
+    "manager. What it yields is passed as the second argument to the function that processes records.",
 )
 @click.option(
     "--retries",
@@ -159,13 +173,15 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--backoff",
     callback=_parse_backoff,
     metavar="DELAYS",
-    help=f"The delays between attempts: seconds for a fixed delay, or some of the defaults {BACKOFF}.",
+    help="The delays between attempts: a number of seconds for a fixed delay, or one or more settings of an "
+    f"exponential backoff, whose defaults are {BACKOFF}.",
 )
 @click.option(
     "--job-timeout",
     type=click.FloatRange(min=0, min_open=True),
     metavar="SECONDS",
-    help="Fail an attempt that takes longer: cancel an async function, or else replace its worker. [default: no limit]",
+    help="Fail an attempt that takes longer than this. An async function is canceled; for any other function, the "
+    "worker process is replaced. [default: no limit]",
 )
 @click.option(
     "--max-jobs",
@@ -184,8 +200,8 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--dead-letter",
     metavar="TOPIC",
     shell_complete=complete_topic,
-    help="The topic for such records; sets --on-error to dead_letter. With --share, the default is "
-    "GROUP.dead-letters, which is created with a retention of 30 days.",
+    help="The topic that receives the records that failed; this sets --on-error to dead_letter. With --share, the "
+    "default is GROUP.dead-letters, which is created with a retention of 30 days.",
 )
 @click.option("--burst", is_flag=True, help="Exit once all records that existed at startup are processed.")
 @click.option(
@@ -196,7 +212,9 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     help=f"The type of a record's value for the function: {', '.join(TYPES)}, or a class or serde of a module, such as "
     "shop:Order.",
 )
-@click.option("--key", default="bytes", show_default=True, metavar="TYPE", help="The type of its key, as for --value.")
+@click.option(
+    "--key", default="bytes", show_default=True, metavar="TYPE", help="The type of a record's key, as for --value."
+)
 @click.option(
     "--path",
     "path",
@@ -232,8 +250,9 @@ def work(
 ) -> None:
     """Pass the records of topics to a Python function, in worker processes that share the partitions.
 
-    The function takes a record, or a batch of records with --max-records or --max-wait. When it returns, they are
-    finished. After SIGTERM or Ctrl-C, workers finish their in-flight records.
+    The function takes a record, or a batch of records with --max-records or --max-wait. When it returns, they count as
+    processed. If it raises an exception, they are retried up to --retries times. After SIGTERM or Ctrl-C, workers
+    finish their in-flight records.
 
     -c sets consumer settings, such as -c auto.offset.reset=latest. With --share, the only setting is
     -c acquire.timeout.ms=30000, after which the records of a stopped pool are redelivered.
@@ -293,7 +312,8 @@ def _check_mode(ordering: str | None, *, is_share_group: bool, transactional: bo
     needs_consecutive_records = transactional or has_batches
     if is_share_group and (needs_consecutive_records or ordering is not None):
         raise click.UsageError(
-            "--transactional, --ordering, --max-records and --max-wait need a consumer group: remove them, or --share"
+            "--transactional, --ordering, --max-records and --max-wait need a consumer group: remove them, or remove "
+            "--share"
         )
     if ordering == "key" and needs_consecutive_records:
         raise click.UsageError(

@@ -34,13 +34,27 @@ class Command(management.BaseCommand):  # type: ignore[misc]
         startup.resume()
 
         add = parser.add_argument
-        add("-w", "--workers", type=int, default=1, metavar="N", help="Worker processes. Default: 1.")
+        add("-w", "--workers", type=int, default=1, metavar="N", help="The number of worker processes. Default: 1.")
         add("-q", "--queue", action="append", metavar="NAME", help="A queue to run; may be repeated. Default: all.")
-        add("--backend", default="default", metavar="ALIAS", help="The backend in TASKS. Default: default.")
-        add("--burst", action="store_true", help="Exit once no task is due or waits for a retry.")
-        add("--job-timeout", type=float, metavar="SECONDS", help="Fail a task that takes longer, and kill its worker.")
+        add(
+            "--backend",
+            default="default",
+            metavar="ALIAS",
+            help="The alias of a backend in the TASKS setting. Default: 'default'.",
+        )
+        add("--burst", action="store_true", help="Exit once no task is due or is waiting for a retry.")
+        add(
+            "--job-timeout",
+            type=float,
+            metavar="SECONDS",
+            help="Fail a task that runs longer than this, and kill its worker.",
+        )
         add("--max-jobs", type=int, metavar="N", help="Replace a worker after this many tasks.")
-        add("--reload", action="store_true", help="Restart when a source file changes. For development.")
+        add(
+            "--reload",
+            action="store_true",
+            help="Restart the workers when a source file changes. Use this only in development.",
+        )
 
     def handle(self, **options: Any) -> None:
         """Run the pool until it is stopped."""

@@ -72,7 +72,7 @@ def compress(codec: int, payload: bytes) -> bytes:
         return payload
     if codec == ZSTD:
         return _contexts().compressor.compress(payload)
-    raise UnsupportedError(f"kafkalite does not write {CODEC_NAMES.get(codec, codec)}: use none or zstd")
+    raise UnsupportedError(f"kafkalite does not write {CODEC_NAMES.get(codec, codec)} compression: use none or zstd")
 
 
 def compress_for_lookups(payload: bytes | memoryview) -> bytes:

@@ -23,13 +23,14 @@ def check_target(name: str, settings: Mapping[str, Any], sources: Mapping[str, M
     """Raise `ConfigError` unless a topic with these settings can keep a letter for every record of the sources."""
     if "compact" in settings["cleanup_policy"]:
         raise ConfigError(
-            f"the dead letter topic {name!r} is compacted, so a letter would replace earlier ones with its key: use "
-            "another topic, or set cleanup_policy='delete'"
+            f"the dead letter topic {name!r} is compacted, so a dead letter would replace earlier ones with the same "
+            "key: use another topic, or set cleanup_policy='delete'"
         )
     for limit in ("retention_ms", "retention_bytes"):
         if settings[limit] == 0:
             raise ConfigError(
-                f"the dead letter topic {name!r} has {limit}=0, so it would keep no letter: increase it, or use -1"
+                f"the dead letter topic {name!r} has {limit}=0, so it would keep no dead letters: increase it, or use "
+                "-1 for no limit"
             )
     for source, source_settings in sources.items():
         needed = source_settings["max_message_bytes"]

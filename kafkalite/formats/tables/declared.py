@@ -236,6 +236,7 @@ class _Parser:
         self.expect(")")
         if not 0 < precision <= MAX_DIGITS or scale > precision:
             raise QueryError(
-                f"DECIMAL({precision},{scale}) is invalid: use a precision from 1 to {MAX_DIGITS}, and no larger scale"
+                f"DECIMAL({precision},{scale}) is invalid: use a precision from 1 to {MAX_DIGITS}, and a scale that is "
+                "not larger than the precision"
             )
         return kinds.decimal(precision, scale)

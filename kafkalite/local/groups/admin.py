@@ -654,7 +654,7 @@ def _require_no_members(engine: Engine, snapshot: Snapshot, group_id: str) -> No
     members = _all_members(engine, snapshot, group_id)
     if members:
         raise GroupNotEmptyError(
-            f"group {group_id!r} has members, {', '.join(sorted(members))}: stop them, then try again"
+            f"group {group_id!r} has members ({', '.join(sorted(members))}): stop them, then try again"
         )
 
 

@@ -129,7 +129,10 @@ def assign(strategy: "str | Assignor", subscriptions: Mapping[str, MemberSubscri
     name, assignor = resolve_assignor(strategy)
     result = assignor(subscriptions, topics)
     if not isinstance(result, Mapping):
-        raise ConfigError(f"assignor {name} returned {type(result).__name__}: return a dict, member id to log ids")
+        raise ConfigError(
+            f"assignor {name} returned {type(result).__name__}: return a dict that maps each member id to the log ids "
+            "of its partitions"
+        )
 
     assignment = {member_id: frozenset(result.get(member_id, ())) for member_id in subscriptions}
     problem = next(iter(_problems(result, assignment, subscriptions, topics)), None)

@@ -593,7 +593,10 @@ class Membership:
             for log_id in starts:
                 topic, number = self.owned[log_id]
                 if committed_offset(snapshot, self._encoder, topic, number) != expected.get(log_id):
-                    raise FencedMemberError(f"another member of group {self.group_id!r} started {topic.name}-{number}")
+                    raise FencedMemberError(
+                        f"another member of group {self.group_id!r} has already committed a starting offset for "
+                        f"partition {topic.name}-{number}"
+                    )
             return starts
 
         self._commit(select)
@@ -635,8 +638,8 @@ class Membership:
             # A member may rewind from a committed offset that it knows, such as its own.
             if moves_back and committed != self._committed.get(log_id):
                 raise FencedMemberError(
-                    f"{topic.name}-{number} of group {self.group_id!r} has had another owner, and offset "
-                    f"{committed} is committed, not {offset}: nothing was committed; iteration resumes there"
+                    f"{topic.name}-{number} of group {self.group_id!r} has had another owner, and offset {committed} "
+                    f"is committed, not {offset}: nothing was committed, and iteration resumes at offset {committed}"
                 )
 
     def mark_applied(self) -> None:
@@ -705,7 +708,7 @@ class Membership:
         if owned is None:
             raise FencedMemberError(
                 f"{self.member_id} is no longer a member of group {self.group_id!r}: its partitions were reassigned; "
-                "iterating joins again"
+                "iterate again to rejoin the group"
             )
 
         foreign_logs = sorted(offsets.keys() - owned)

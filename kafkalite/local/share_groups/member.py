@@ -32,6 +32,7 @@ from kafkalite.local.share_groups.retries import forget_deleted
 from kafkalite.local.share_groups.state import (
     CAUSES,
     LOCAL_PREFIX,
+    Letters,
     PartitionScan,
     SharePartitionKey,
     ShareState,
@@ -39,7 +40,7 @@ from kafkalite.local.share_groups.state import (
     overlapping,
 )
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired, AcquisitionLock
-from kafkalite.log import rarely
+from kafkalite.log import plural, rarely
 from kafkalite.model import TopicPartition
 from kafkalite.storage import group_config
 from kafkalite.storage.commit import InternalWrite
@@ -620,9 +621,26 @@ def report_archived(group_id: str, step: ShareStep) -> int:
     for key, archived in step.archived:
         count = archived.last - archived.first + 1
         total += count
-        subject = f"{count} records from offset {archived.first} of {_display_name(key)}"
-        rarely.warning("share group %r archived %s, after %d deliveries", group_id, subject, archived.delivery_count)
+        rarely.warning(
+            "share group %r archived %s from offset %d of %s, after %s, and will not deliver %s again; %s",
+            group_id,
+            plural(count, "record"),
+            archived.first,
+            _display_name(key),
+            plural(archived.delivery_count, "delivery", "deliveries"),
+            "it" if count == 1 else "them",
+            _dead_letter_outcome(step.letters.get(key, []), archived.first),
+        )
     return total
+
+
+def _dead_letter_outcome(letters: Letters, offset: int) -> str:
+    """Say whether an archived record has a dead letter. `letters` are those of its step and partition."""
+    if not letters:
+        return "no copy was kept, because this member has no dead letter topic"
+    if any(appends and first <= offset <= last for first, last, appends in letters):
+        return "a copy is in the dead letter topic"
+    return "no copy could be made for the dead letter topic"
 
 
 def _topic_partition(key: SharePartitionKey) -> TopicPartition:

@@ -115,7 +115,7 @@ class TransactionCommit:
 
         if is_outcome_known and not is_appended:
             if isinstance(failure, OutcomeUnknownError) and self._is_withdrawn:
-                commit.error = StoreBusyError(f"the transaction was withdrawn, and nothing was committed: {failure}")
+                commit.error = StoreBusyError(f"the transaction was aborted, and nothing was committed: {failure}")
                 raise commit.error from None
             if commit.error is None:
                 commit.error = failure
@@ -132,7 +132,7 @@ class TransactionCommit:
         """Check the preconditions under the write lock, and return everything that the transaction appends."""
         commit = self._commit
         if self._is_withdrawn:
-            raise TransactionStateError("the transaction was withdrawn because its commit took too long")
+            raise TransactionStateError("the transaction was aborted because its commit took too long")
         for expectation in commit.expectations:
             check_expectation(snapshot, expectation)
 

@@ -239,7 +239,8 @@ def step(before: TransactionalId, event: Event) -> TransactionStep:
         refuse_fenced(before, event.producer_id, event.epoch)
         if event.epoch > LAST_EPOCH:
             raise ProducerFencedError(
-                f"no producer was given epoch {event.epoch} of transactional_id={before.name!r}: claim the id again"
+                f"no producer was given epoch {event.epoch} of transactional_id={before.name!r}: create a new producer "
+                "with that transactional id"
             )
 
     allowed_states = TRANSITIONS.get((before.state, type(event)))
@@ -281,7 +282,7 @@ def refuse_fenced(current: TransactionalId, producer_id: int, epoch: int) -> Non
     if current.producer_id == NO_PRODUCER:
         raise UnknownTransactionalIdError(
             f"no producer has claimed transactional_id={current.name!r}, or the store forgot it after "
-            "transactional_id_expiration_ms without use: claim it again"
+            "transactional_id_expiration_ms without use: create a new producer with that transactional id"
         )
     if (current.producer_id, current.epoch) != (producer_id, epoch):
         raise ProducerFencedError(

@@ -341,7 +341,7 @@ class ClusterConnection:
         address = self._ask_leader(deadline)
         leader = self.leader  # Read it once, after the request: another thread may reset it.
         if leader is not None and leader.epoch > waiting.leader.epoch:
-            raise NotLeaderError(f"the broker at {waiting.address} has been deposed")
+            raise NotLeaderError(f"the broker at {waiting.address} is no longer the leader")
         return address == waiting.address
 
     def as_user(self, mechanism: str, name: str, password: str) -> "ClusterConnection":

@@ -154,9 +154,9 @@ def receive(
             keeps_old = False
         elif room < size:
             raise StoreFullError(
-                f"a copy needs {size} bytes beside the old store, and {room} are free. The old store is deleted only "
-                "if two intact replicas are in sync, and it can have no record that they lack: start the other hosts, "
-                f"free space, or move {place.path} away"
+                f"a copy needs {size} bytes beside the old store, but only {room} are free. The old store is deleted "
+                "to make room only if two intact replicas are in sync and it cannot have any record that they lack: "
+                f"start the other hosts, free space, or move {place.path} away"
             )
 
     try:

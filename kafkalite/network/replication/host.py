@@ -132,7 +132,8 @@ class Host:
         place = locate(path)
         if not place.is_directory:
             raise UnsupportedError(
-                f"{place.path} is a single file, and only a directory can be replicated: copy its topics"
+                f"{place.path} is a single file, and only a directory can be replicated: pass a directory such as "
+                f"data/. To convert an existing store, run `kafkalite backup {place.path} data/`"
             )
 
         self._settings = settings_table.resolved("server", {}, config)
@@ -345,9 +346,9 @@ class Host:
 
         if all(roles.values()) and 0 < 2 * len(with_data) <= len(roles):
             problems.append(
-                f"etcd has data only on {', '.join(with_data)}, which is no majority: stop all hosts, remove "
-                f"{own.log_path.parent.name}/ on each, and start them again. If the store has run before, then run "
-                "`kafkalite cluster recover`"
+                f"etcd has data only on {', '.join(with_data)}, which is not a majority of the hosts: stop all hosts, "
+                f"remove {own.log_path.parent.name}/ on each, and start them again. If the store has run before, then "
+                "run `kafkalite cluster recover`"
             )
         return [*filter(None, problems), f"etcd uses ports {own.ports}, and its log is {own.log_path}"]
 

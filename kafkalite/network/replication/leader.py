@@ -152,12 +152,17 @@ class Leader:
         """Raise `NotLeaderError` or `NotEnoughReplicasError` if a commit could not be published now."""
         if self.ended:
             raise NotLeaderError(f"this host is no longer the leader: {self.ended}")
-        silent = list(filter(self._is_silent, self.record.in_sync))
-        if not self.is_open or len(self.record.in_sync) - len(silent) < MIN_IN_SYNC:
-            raise NotEnoughReplicasError(
-                f"the in-sync replicas are {', '.join(self.record.in_sync)}, of which this leader cannot reach "
-                f"{', '.join(silent) or 'all'}: at least {MIN_IN_SYNC} replicas must have each commit"
-            )
+        in_sync = self.record.in_sync
+        silent = list(filter(self._is_silent, in_sync))
+        if self.is_open and len(in_sync) - len(silent) >= MIN_IN_SYNC:
+            return
+
+        if silent:
+            unreachable = ", ".join(silent)
+            problem = f"the in-sync replicas are {', '.join(in_sync)}, of which this leader cannot reach {unreachable}"
+        else:
+            problem = "this leader has just taken over, and is waiting for its in-sync replicas"
+        raise NotEnoughReplicasError(f"{problem}: at least {MIN_IN_SYNC} replicas must have each commit")
 
     def request_segment(self, sizes: Sequence[int]) -> int:
         """Return the first of these segment sizes that a follower has room for; 0 if there is none.
@@ -563,7 +568,7 @@ class _Peer:
             self._outage.fail(problem, ERROR)
         elif answer.kind == REFUSED:
             if answer.epoch > epoch:
-                leader.stop(f"{self.member.name} knows epoch {answer.epoch}")
+                leader.stop(f"{self.member.name} has seen the newer leader epoch {answer.epoch}")
         elif answer.kind == BUSY:
             self._record_progress()
             self._retention.extend()

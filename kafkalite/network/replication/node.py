@@ -544,7 +544,9 @@ class ReplicationNode:
 
             if floor.value and not self._has_position(*floor.value):
                 log().error(
-                    "%s lacks %#x, which was published: it continues as a new replica", self.copy, floor.value[0]
+                    "%s lacks acknowledged commits, up to journal position %#x: it continues as a new replica",
+                    self.copy,
+                    floor.value[0],
                 )
                 self.engine.set_replica(new_replica_id(), self.epoch)
                 return

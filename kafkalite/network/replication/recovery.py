@@ -84,7 +84,8 @@ def _check_addresses(members: Mapping[str, ClusterMember], answers: Mapping[str,
     expected = {name: [member.host, member.port] for name, member in members.items()}
     if different := [name for name, answer in answers.items() if answer["members"] != expected]:
         raise ConfigError(
-            f"{', '.join(different)} run with different --peers: use the current addresses here and on all hosts"
+            f"some hosts run with different --peers ({', '.join(different)}): use the current addresses here and on "
+            "all hosts"
         )
 
 

@@ -33,14 +33,14 @@ def replace_host(members: Mapping[str, ClusterMember], name: str, etcd: Etcd, *,
     new = members[name]
     if new.secret is not None and not new.secret.is_valid_for(new.host):
         raise ConfigError(
-            f"{new.secret.path} was not created for {new.host}: create a file that is, with `kafkalite cluster secret "
-            f"FILE --peers … --from {new.secret.path}`, and pass that one"
+            f"{new.secret.path} was not created for {new.host}: create a secret that includes this address, with "
+            f"`kafkalite cluster secret FILE --peers … --from {new.secret.path}`, and pass the new file to --secret"
         )
 
     _repeat(lambda: _move(members, new, etcd), "the record in etcd keeps changing")
     if is_own_etcd:  # a takeover must not have to wait for an election in etcd
         _repeat(lambda: _is_led_by_others(name, etcd), f"no other host has taken over from {name}")
-        _repeat(lambda: _remove_from_etcd(members, name, etcd), "etcd keeps the old host")
+        _repeat(lambda: _remove_from_etcd(members, name, etcd), "the old host could not be removed from etcd")
 
 
 def _repeat(step: Callable[[], bool], problem: str) -> None:
@@ -94,8 +94,8 @@ def _check_addresses(
     if changed != {new.name} or members.keys() != running.keys():
         peers = ",".join(f"{name}={host}:{port}" for name, (host, port) in running.items())
         raise ConfigError(
-            f"the hosts are {peers}: in --peers, change the address of {new.name} and nothing else. A machine at the "
-            "same address needs no command: start it with an empty directory"
+            f"the hosts are {peers}: in --peers, change the address of {new.name} and nothing else. To replace a "
+            "machine and keep its address, you do not need this command: start the new one with an empty directory"
         )
 
 

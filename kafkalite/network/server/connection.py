@@ -115,7 +115,8 @@ class ClientConnection:
         is_known_version = api.has_version(version)
         if not is_known_version and api is not API_VERSIONS:
             raise UnsupportedError(
-                f"it sent {api.request.__name__} {version}, where {api.first} to {api.last} are served"
+                f"it sent {api.request.__name__} {version}, but this server supports only versions {api.first} to "
+                f"{api.last}"
             )
 
         await self._check_login(endpoint)

@@ -36,8 +36,8 @@ UNTRUSTED_BYTES: Final = 64 * 1024
 TLS_HANDSHAKE: Final = 0x1603
 """The first two bytes of a client that speaks TLS. As the size of a request they would mean 369 MB."""
 UNEXPECTED_TLS: Final = (
-    "it speaks TLS, and this server has no certificate: start it with one (--tls-cert), or set security.protocol to "
-    "PLAINTEXT, or with users to SASL_PLAINTEXT, in the client"
+    "it speaks TLS, and this server has no certificate: start the server with one (--tls-cert), or set the client's "
+    "security.protocol to PLAINTEXT (SASL_PLAINTEXT if the store has users)"
 )
 TRANSFER_SECONDS: Final = 30.0
 """How long a peer may take to log in, and how far its transfers may then fall behind `MIN_BYTES_PER_SECOND`."""

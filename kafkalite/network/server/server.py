@@ -256,8 +256,8 @@ def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bo
 
     listening.close()
     raise ConfigError(
-        f"other machines reach host={host!r}, and this server lacks {' and '.join(missing)}: add that, listen on "
-        "127.0.0.1, or allow it with `insecure` if the network is trusted"
+        f"other machines can reach host={host!r}, and this server lacks {' and '.join(missing)}: add what is missing, "
+        "listen on 127.0.0.1, or pass insecure=True (--insecure) if the network is trusted"
     )
 
 

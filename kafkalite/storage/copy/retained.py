@@ -138,8 +138,8 @@ class RetainedJournal:
     def _eviction_error(self) -> EvictedError:
         return EvictedError(
             f"{self._place.path} ran out of space while it was being copied or checked, so appends took the space of "
-            "segments that were still to be read. The store is not damaged by that: raise max_store_bytes or free "
-            "disk space, or try again when less is written"
+            "segments that were still to be read. The store is not damaged by that: raise max_store_bytes or free disk "
+            "space, or try again when fewer records are being written"
         )
 
 

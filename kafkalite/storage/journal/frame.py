@@ -201,5 +201,7 @@ def decode(data: bytes | memoryview, start: int, position: int) -> Frame | None:
         return None
 
     if kind not in KINDS and flags & MUST_UNDERSTAND:
-        raise StoreVersionError(f"the frame at {position:#x} is of kind {kind}, which a newer kafkalite wrote: upgrade")
+        raise StoreVersionError(
+            f"the frame at {position:#x} is of kind {kind}, which a newer kafkalite wrote: upgrade kafkalite"
+        )
     return Frame(position, kind, flags, log_id, length, durable, previous, chain, batch)

@@ -32,6 +32,7 @@ from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.interpreter import helper_command
+from kafkalite.log import plural
 from kafkalite.model import Progress
 from kafkalite.reports import CheckReport, LogRange
 from kafkalite.storage import recovery
@@ -284,7 +285,9 @@ class _Replay:
 
         deleted_logs = [log_id for log_id in self.derivation.ends if stale_rows.is_deleted(log_id)]
         if deleted_logs:
-            report.notes.append(f"{len(deleted_logs)} logs of deleted topics, whose space has not been reclaimed yet")
+            report.notes.append(
+                f"{plural(len(deleted_logs), 'log')} of deleted topics, whose space has not been reclaimed yet"
+            )
 
 
 def _recorded_losses(transaction: lmdb.Transaction) -> dict[int, list[list[int]]]:

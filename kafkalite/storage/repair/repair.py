@@ -490,7 +490,9 @@ def _check_closed(place: Place, error: Exception, progress: Progress | None) -> 
     report.problems += [f"damaged: {damage}" for damage in plan.damages]
     report.problems += [f"repair would discard {offsets}" for offsets in plan.lost]
     report.problems += [f"repair would keep a part: {commit}" for commit in plan.torn]
-    report.problems += [f"repair would name a log without a topic {name!r}" for name in plan.recovered]
+    report.problems += [
+        f"repair would put records whose topic is not known in the topic {name!r}" for name in plan.recovered
+    ]
     if not plan.is_exact:
         report.problems.append(
             "the extent of the damage is unknown: more records may be lost at the ends of partitions"

@@ -276,7 +276,7 @@ class Salvage:
         self._damaged_slots = damaged_slots(self.place)
 
         if superblock and not self._is_on_path_or_freed(superblock.era_segment):
-            self.problems.append(f"segment {superblock.era_segment}, with which the journal's era began, is missing")
+            self.problems.append(f"segment {superblock.era_segment}, which the journal needs, is missing")
         self.damages += [DamagedRange(number, 0, 0, "the segment is missing") for number in missing_numbers]
 
         is_end_known = end is not None or (superblock is not None and not self._damaged_slots)
@@ -803,7 +803,10 @@ class Salvage:
             else:
                 verdict = "is not known to be committed, so it is aborted"
             for offsets in map(self.owners.named, _merged(ranges)):
-                self.problems.append(f"without the marker of their transaction: {offsets}; it {verdict}")
+                self.problems.append(
+                    f"these records have lost the commit or abort marker of their transaction: {offsets}; the "
+                    f"transaction {verdict}"
+                )
 
         self.torn = [commit._replace(kept=tuple(map(self.owners.named, commit.kept))) for commit in self.torn]
 

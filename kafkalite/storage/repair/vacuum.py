@@ -106,7 +106,7 @@ def _purge(place: Place, groups: Groups, *, may_exceed_bound: bool = False) -> S
 
 
 def _damage_error(place: Place, problem: object) -> CorruptRecordError:
-    return CorruptRecordError(f"{place.path} is damaged: {problem}: repair it first")
+    return CorruptRecordError(f"{place.path} is damaged: {problem}: repair it first, with `kafkalite repair`")
 
 
 def _shrink(place: Place, progress: Progress | None) -> bool:

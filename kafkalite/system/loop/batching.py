@@ -61,7 +61,9 @@ class BatchQueue(Generic[T, R]):
         future: asyncio.Future[R] = loop.create_future()
         with self._guard:
             if self._is_closed:
-                future.set_exception(ClosedError("the store was closed meanwhile: open it again with aio.connect()"))
+                future.set_exception(
+                    ClosedError("the store was closed during the call: open it again with aio.connect()")
+                )
                 return future
             self._entries.append(_Entry(item, size, future))
 

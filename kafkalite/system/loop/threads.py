@@ -59,7 +59,7 @@ class Threads:
     def check_open(self) -> None:
         """Raise `ClosedError` if the store is closed."""
         if self.is_closed:
-            raise ClosedError("the store was closed meanwhile: open it again with aio.connect()")
+            raise ClosedError("the store was closed during the call: open it again with aio.connect()")
 
     def start(self, work: Callable[[], T], pool: str = COMMITS) -> "Future[T]":
         """Submit `work` to a pool. Raises `ClosedError` if the store is closed."""

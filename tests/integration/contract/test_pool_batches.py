@@ -139,7 +139,7 @@ def test_the_output_of_each_good_record_is_stored_once(store: kafkalite.Store, h
 def test_the_records_before_a_failure_are_committed_when_it_stops_the_pool(store: kafkalite.Store) -> None:
     group = group_of(store, [b"a", b"b", b"bad", b"c"])
 
-    with pytest.raises(WorkerError, match="offset 2 failed 1 times"):
+    with pytest.raises(WorkerError, match="offset 2 failed once"):
         group.run(handlers.copy, transactional=True, retries=0)
 
     assert stored(store, "out") == [b"a", b"b"]

@@ -17,7 +17,7 @@ from tests.integration.examples.recipes_kit import RECIPE, sweep
 from tests.project.docs_kit import DOCS, blocks
 
 DAY_S = 86_400
-DEMONSTRATION = ("print(", "with ", "gift, ", "snapshot = ")
+DEMONSTRATION = ("print(", "with ", "gift = ")
 INTERRUPTED_FUNCTIONS = {"issue", "redeem", "project", "erase"}
 NO_CHANGE = ("", "")
 

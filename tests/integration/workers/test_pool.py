@@ -160,7 +160,7 @@ def test_skip_discards_failing_and_undecodable_records(
     assert values("handled") == ["a", "d"]
     assert committed(store) == [4]
     assert "offset 1 cannot be decoded" in caplog.text
-    assert "offset 2 failed 1 times, most recently with ValueError: this one is bad; skipped" in caplog.text
+    assert "offset 2 failed once with ValueError: this one is bad; skipped" in caplog.text
 
 
 def test_workers_of_a_share_group_take_records_from_the_same_partition(store: kafkalite.Store) -> None:
@@ -202,7 +202,7 @@ def test_worker_that_cannot_join_stops_the_pool(store: kafkalite.Store) -> None:
 
 def test_failure_without_a_dead_letter_topic_ends_the_group_naming_the_record(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"bad", b"c"])
-    with pytest.raises(WorkerError, match=r"'jobs', partition 0, offset 1 failed 1 times.*this one is bad") as raised:
+    with pytest.raises(WorkerError, match=r"'jobs', partition 0, offset 1 failed once.*this one is bad") as raised:
         store.consumer_group("g", "jobs").run(handlers.fail_at_bad, retries=0)
     assert raised.value.record == ("jobs", 0, 1)
     assert committed(store) == [1]

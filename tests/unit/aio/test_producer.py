@@ -148,7 +148,7 @@ async def test_send_many_streams_an_iterable_of_any_length_in_order(path: Path) 
         [(_, offsets)] = (await producer.send_many("t", [b"1", None, b"3"], keys=keys, timestamps_ms=[1, 2, 3])).items()
         assert len(offsets) == 3
         assert await producer.send_many(topic, []) == {}
-        with pytest.raises(ConfigError, match="more entries"):
+        with pytest.raises(ConfigError, match="too many entries"):
             await producer.send_many(topic, [b"1"], keys=iter([b"a", b"b"]))
 
 

@@ -158,7 +158,7 @@ def test_unchosen_partition_count_survives_rebuild_and_backup(tmp_path: Path, op
     for name in ("s", "backup"):
         again = open_store(tmp_path / name)
         assert again.topic("open", partitions=4).partition_count == 4
-        with pytest.raises(TopicSettingsError, match="has 1 partitions, not 4"):
+        with pytest.raises(TopicSettingsError, match="has 1 partition, not 4"):
             again.topic("chosen", partitions=4)
 
 

@@ -68,14 +68,14 @@ def test_a_timeout_counts_only_the_records_without_an_outcome(store: kafkalite.S
     topic = store.topic("t")
     with store.producer(linger_ms=HOUR_MS) as producer, paused_after_outcome(producer.send(topic, b"acknowledged")):
         producer.send(topic, b"pending")
-        with pytest.raises(KafkaTimeoutError, match=r"^1 records were not committed"):
+        with pytest.raises(KafkaTimeoutError, match=r"^1 record was not committed"):
             producer.flush(0)
 
 
 def test_with_acks_0_a_done_delivery_is_still_pending(store: kafkalite.Store) -> None:
     with store.producer(linger_ms=HOUR_MS, acks=0) as producer:
         assert producer.send(store.topic("t"), b"x").done()
-        with paused_before_writing(producer.flush), pytest.raises(KafkaTimeoutError, match=r"^1 records"):
+        with paused_before_writing(producer.flush), pytest.raises(KafkaTimeoutError, match=r"^1 record was"):
             producer.flush(0)
 
 

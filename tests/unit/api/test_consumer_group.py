@@ -521,7 +521,7 @@ def test_seek_outside_of_the_partition_is_refused(store: Store, topic: Topic[Any
         with pytest.raises((OffsetOutOfRangeError, ConfigError)):
             group.seek(FIRST, offset)
         assert group.position() == {FIRST: 0}
-        with pytest.raises(FencedMemberError, match="not this member's"):
+        with pytest.raises(FencedMemberError, match="not assigned to this member"):
             group.seek(SECOND, 0)
 
 

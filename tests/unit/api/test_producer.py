@@ -546,7 +546,7 @@ def test_failures_become_a_note_on_the_exception_of_the_block(store: Store) -> N
         producer.send(topic, b"v")
         store.delete_topic("gone")
         raise KeyError("mine")
-    assert ["1 records were not committed" in note for note in caught.value.__notes__] == [True]
+    assert ["1 record was not committed" in note for note in caught.value.__notes__] == [True]
 
 
 # Once broken: only a DeliveryError becomes a note, any other error of closing takes the place of the block's.
@@ -619,5 +619,5 @@ def test_close_does_not_deny_a_record_whose_outcome_is_unknown(
     producer.send(topic, b"x")
     manual_clock.advance(2)
     refusals.before = None
-    with pytest.raises(DeliveryError, match=r"^1 records may or may not be committed: "):
+    with pytest.raises(DeliveryError, match=r"^1 record may or may not be committed: "):
         producer.close()

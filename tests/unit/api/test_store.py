@@ -397,7 +397,7 @@ def _lost(store: Store) -> None:
 def test_close_raises_unreported_failures_and_still_closes(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite")
     _lost(store)
-    with pytest.raises(DeliveryError, match="1 records were not committed"):
+    with pytest.raises(DeliveryError, match="1 record was not committed"):
         store.close()
     store.close()
     with pytest.raises(ClosedError):
@@ -408,7 +408,7 @@ def test_an_exception_in_the_block_is_not_hidden_by_what_closing_raises(open_sto
     with pytest.raises(KeyError) as caught, open_store(tmp_path / "s.klite") as store:  # noqa: PT012  (leaving the block is what raises)
         _lost(store)
         raise KeyError("mine")
-    assert "1 records were not committed" in "".join(caught.value.__notes__)
+    assert "1 record was not committed" in "".join(caught.value.__notes__)
 
 
 def test_a_dropped_open_store_warns_and_is_closed(open_store: OpenStore, layout: Path | str) -> None:

@@ -108,7 +108,7 @@ def test_ended_transaction_raises_and_cannot_be_reentered(store: Store) -> None:
 def test_waiting_for_a_delivery_inside_the_transaction_raises(store: Store) -> None:
     with store.transaction() as tx:
         delivery = tx.send(store.topic("t"), b"x")
-        with pytest.raises(TransactionStateError, match="after its block has ended"):
+        with pytest.raises(TransactionStateError, match="after the transaction's `with` block has ended"):
             delivery.result()
     assert delivery.result().offset == 0
 
@@ -131,7 +131,10 @@ def test_producer_refuses_sends_during_a_transaction_and_flushes_earlier_ones(st
                 producer.send(topic, b"x")
             with pytest.raises(TransactionStateError, match="send through it"):
                 producer.send_many("t", [b"x"])
-            with pytest.raises(TransactionStateError, match="one at a time"), producer.transaction():
+            with (
+                pytest.raises(TransactionStateError, match="abort it before you begin another"),
+                producer.transaction(),
+            ):
                 pass
         producer.send(topic, b"after")
     assert values(store) == [b"before", b"within", b"after"]
@@ -414,7 +417,7 @@ def test_commit_delayed_in_another_thread_is_withdrawn(store: Store, monkeypatch
     monkeypatch.setattr(engine_of(store), "commit_all", slow)
     with pytest.raises(StoreBusyError, match="nothing was committed"), store.transaction() as tx:
         delivery = tx.send(topic, b"x")
-    with pytest.raises(TransactionStateError, match="withdrawn"):
+    with pytest.raises(TransactionStateError, match="aborted because its commit took too long"):
         engine_of(store).commit(late[0])
     assert isinstance(delivery.exception(), StoreBusyError)
     assert values(store) == []

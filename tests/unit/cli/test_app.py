@@ -188,9 +188,9 @@ def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, .
     ("arguments", "hint"),
     [
         (("consme",), "did you mean 'consume'?"),
-        (("shop.klite", "info"), "the command comes before the store; there are: acl, backup, "),
+        (("shop.klite", "info"), "the command comes before the store; the commands are: acl, backup, "),
         (("topic", "lst"), "did you mean 'list'?"),
-        (("xyzzy",), "there are: acl, backup, "),
+        (("xyzzy",), "the commands are: acl, backup, "),
         (("consume", "--ofset", "1"), "--offset"),
     ],
 )

@@ -127,7 +127,7 @@ def test_missing_topic_error_lists_existing_topics(orders: Path) -> None:
     with open_store(str(orders), write=True) as store:
         with pytest.raises(Exception, match=r"did you mean 'orders'?"):
             get_topic(store, "order")
-        with pytest.raises(Exception, match=r"there are orders$"):
+        with pytest.raises(Exception, match=r"the topics are orders$"):
             get_topic(store, "zebra")
         for number in range(12):
             store.topic(f"topic-{number}")

@@ -73,6 +73,16 @@ def test_a_foreign_method_names_ours_and_is_not_listed(store: Store) -> None:
             assert not hasattr(instance, "__getattr__"), "it would slow down every attribute lookup"
 
 
+@pytest.mark.parametrize(
+    ("class_name", "method"),
+    [("ConsumerGroup", "run"), ("ConsumerGroup", "run_batches"), ("ShareGroup", "run"), ("Topic", "to_arrow")],
+)
+def test_a_method_that_asyncio_lacks_names_the_blocking_api(class_name: str, method: str) -> None:
+    with pytest.raises(AttributeError, match="only the blocking API"):
+        getattr(getattr(aio, class_name), method)
+    assert callable(getattr(getattr(kafkalite, class_name), method))
+
+
 def test_get_of_a_delivery_names_result() -> None:
     with kafkalite.connect(":memory:") as store, store.producer() as producer:
         delivery: Any = producer.send(store.topic("orders"), b"tea")

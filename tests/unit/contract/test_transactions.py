@@ -28,7 +28,7 @@ def test_records_appear_together_at_the_end(store: kafkalite.Store) -> None:
             assert not delivery.done()
             assert values(first_topic) == ""
             assert values(second_topic) == ""
-            with pytest.raises(TransactionStateError, match="ask for outcomes after"):
+            with pytest.raises(TransactionStateError, match="ask for the result of a delivery after"):
                 delivery.result()
             with pytest.raises(TransactionStateError, match="open"):
                 producer.send(first_topic, "x")

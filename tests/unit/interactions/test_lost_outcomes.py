@@ -82,7 +82,9 @@ def test_outcome_is_taken_from_another_marker(path: Path, version: int, is_commi
     flip(path, frames["ids"][-1].position + BODY)
     report = reported(path)
     assert readable(path) == [[b"0", b"last"] if is_commit else [b"last"]] * 2
-    assert "without the marker of their transaction: topic 'first', partition 0: offsets 0 to 0" in str(report)
+    assert "lost the commit or abort marker of their transaction: topic 'first', partition 0: offsets 0 to 0" in str(
+        report
+    )
 
 
 def test_outcome_is_taken_from_the_transaction_state(path: Path, version: int) -> None:
@@ -204,5 +206,5 @@ def test_damage_to_other_batches_aborts_nothing(path: Path, version: int, offset
     assert bool(stored.flags & RELOCATED) == is_cleaned
     assert (len(stored.batch) == MARKER_SIZE) == (offset > 1)
     flip(path, stored.position + BODY)
-    assert str(kafkalite.repair(path)).count("without the marker") == (offset == 3)
+    assert str(kafkalite.repair(path)).count("lost the commit or abort marker") == (offset == 3)
     assert readable(path)[0] == ([b"kept"] if offset == 1 else [b"kept", b"plain"])

@@ -122,6 +122,27 @@ def test_a_referenced_schema_is_compared_and_the_reason_has_a_path() -> None:
     assert json_schema.difference(old, new) == "#/properties/city: maxLength may reject documents that were valid"
 
 
+@pytest.mark.parametrize("old", [OPEN, {**OPEN, "properties": {"item": {}}}])
+def test_a_property_added_to_an_open_schema_is_refused_with_the_remedy(old: Any) -> None:
+    new = {**OPEN, "properties": {"note": STRING}}
+
+    difference = json_schema.difference(parse(new), parse(old))
+
+    assert difference is not None
+    assert difference.startswith("#/properties/note: the other schema does not list this property")
+    assert '"additionalProperties": false' in difference
+
+
+def test_a_narrowed_property_is_not_reported_as_a_new_one() -> None:
+    old = {**OPEN, "properties": {"note": {}}}
+    new = {**OPEN, "properties": {"note": STRING}}
+
+    difference = json_schema.difference(parse(new), parse(old))
+
+    assert difference is not None
+    assert difference.startswith("#/properties/note: the type ")
+
+
 def test_a_large_union_is_compared_in_few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_schema, "MAX_STEPS", 15_000)
     branches = [tagged(str(number), x=INTEGER) for number in range(100)]

@@ -103,7 +103,7 @@ def test_the_clock_only_says_where_a_streaming_query_starts(store: kafkalite.Sto
         plain, *streaming = forms(select)
         list(store.sql(plain))
         for text in streaming:
-            with pytest.raises(UnsupportedError, match="the clock stays at the query's start"):
+            with pytest.raises(UnsupportedError, match="the current time is read once, when the query starts"):
                 store.sql(text)
 
     rows = [

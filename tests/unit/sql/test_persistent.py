@@ -45,7 +45,7 @@ def test_replace_emits_the_groups_again_if_the_state_fits(store: kafkalite.Store
     store.sql(f"CREATE {TOTALS}")
     run(store)
     for change in (("sum(", "max("), ("GROUP", "WHERE amount > 1 GROUP"), ("BY item", "BY item, amount")):
-        with pytest.raises(QueryError, match="does not fit the new text"):
+        with pytest.raises(QueryError, match="does not fit the new SQL"):
             store.sql(f"CREATE OR REPLACE {TOTALS.replace(*change)}")
     store.sql(f"CREATE OR REPLACE {TOTALS.replace('sum(amount) AS total', 'avg(AMOUNT) AS mean')} HAVING count(*) > 1")
     assert run(store)["totals"]["read"] == 3

@@ -152,6 +152,25 @@ def test_an_error_names_the_topic_that_the_query_means(store: kafkalite.Store, t
     assert "double quotes" not in str(error.value)
 
 
+@pytest.mark.parametrize(
+    "text", ["SELECT level FROM logs", "SELECT logs.level FROM logs", "SELECT level FROM logs EMIT CHANGES"]
+)
+def test_a_missing_column_of_a_text_topic_points_to_the_value(store: kafkalite.Store, text: str) -> None:
+    store.topic("logs", value=str).append('{"level": "info"}')
+
+    with pytest.raises(QueryError, match=r"'logs' have a type without fields.*select _value"):
+        next(store.sql(text))
+
+    assert list(store.sql("SELECT _value->>'level' FROM logs")) == [("info",)]
+
+
+def test_a_missing_column_of_a_json_topic_does_not_point_to_the_value(store: kafkalite.Store) -> None:
+    with pytest.raises(QueryError) as error:
+        store.sql("SELECT level FROM orders")
+
+    assert "without fields" not in str(error.value)
+
+
 def test_show_tables_lists_the_topics(store: kafkalite.Store) -> None:
     store.topic("order-events")
     assert list(store.sql("show tables;")) == [("order-events",), ("orders",)]

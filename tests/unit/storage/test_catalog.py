@@ -187,7 +187,7 @@ def test_adding_partitions_fails_when_log_ids_are_exhausted(engine: Engine, monk
     topic = catalog_changes.create_topic(engine, "a", 3, {})
     monkeypatch.setattr(catalog, "LOG_ID_LIMIT", 21)
     catalog_changes.alter_topic(engine, topic, {}, 5)
-    with pytest.raises(UnsupportedError, match="no 1 log ids left for topic 'a'"):
+    with pytest.raises(UnsupportedError, match="too few log ids left for topic 'a', which needs 1,"):
         catalog_changes.alter_topic(engine, topic, {}, 6)
     assert engine.topic("a").extents == [[16, 5]]
 

@@ -95,7 +95,7 @@ def test_a_shorter_ttl_does_not_delete_the_results_of_another_application(
 
     assert result.get() == 1
     assert app.task_store.arguments(result.state) is not None
-    assert "because invoice has stored its own" in caplog.text
+    assert "because invoice has stored its results" in caplog.text
 
 
 def test_a_task_keeps_its_arguments_if_another_application_cancels_it(app: Tasks, manual_clock: ManualClock) -> None:

@@ -30,7 +30,10 @@ def generator(record: object) -> Iterator[None]:
 
 def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with store.share_group("g", "jobs") as group, pytest.raises(ConcurrentUseError, match="is entered"):
+    with (
+        store.share_group("g", "jobs") as group,
+        pytest.raises(ConcurrentUseError, match="is already in use in a `with` block"),
+    ):
         group.run(handle)
 
 
@@ -135,7 +138,10 @@ def test_invalid_arguments_are_refused_before_a_process_starts(
 
 def test_group_that_is_entered_or_does_not_commit_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with store.consumer_group("g", "jobs") as group, pytest.raises(ConcurrentUseError, match="is entered"):
+    with (
+        store.consumer_group("g", "jobs") as group,
+        pytest.raises(ConcurrentUseError, match="is already in use in a `with` block"),
+    ):
         group.run(handle)
     with pytest.raises(ConfigError, match="enable_auto_commit=False"):
         store.consumer_group("g", "jobs", enable_auto_commit=False).run(handle)

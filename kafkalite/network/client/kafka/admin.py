@@ -65,10 +65,16 @@ class KafkaAdmin:
         return self._cluster.cluster_id
 
     def settings(self, *, may_block: bool = True) -> dict[str, Any]:
-        raise unsupported("store settings", "see topic.settings, and use the cluster's own tools for the others")
+        raise unsupported(
+            "store settings",
+            "read a topic's settings in topic.settings, and use the cluster's own tools for all other settings",
+        )
 
     def alter(self, settings: Mapping[str, Any]) -> None:
-        raise unsupported("store settings", "use topic.alter(), and the cluster's own tools for the others")
+        raise unsupported(
+            "store settings",
+            "change a topic's settings with topic.alter(), and use the cluster's own tools for all other settings",
+        )
 
     def flush(self, timeout: float | None) -> None:
         raise unsupported("flush()", "all in-sync replicas have every acknowledged record, so omit the call")

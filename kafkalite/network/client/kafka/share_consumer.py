@@ -123,7 +123,8 @@ class KafkaShareMember:
             self._cluster.request(self._name, "incremental_alter_configs", [resource])
         except StorePermissionError as error:
             raise StorePermissionError(
-                f"{self._name} would skip existing records: allow ALTER_CONFIGS on the group, or set {GROUP_CONFIGS}"
+                f"{self._name} would skip existing records, and this user may not change its settings to prevent that: "
+                f"allow ALTER_CONFIGS on the group, or set {GROUP_CONFIGS}"
             ) from error
 
         def is_visible() -> bool:

@@ -87,7 +87,8 @@ class KafkaTopics:
             description = self._cluster.request(f"topic {name!r}", "describe_topics", TopicCollection([name]))[name]
         except UnknownTopicError as error:
             raise UnknownTopicError(
-                f"there is no topic {name!r} in {self._cluster.name}: create it with store.topic({name!r})"
+                f"there is no topic {name!r} in {self._cluster.name}: check the name against store.topics(), or "
+                f"create the topic with store.topic({name!r})"
             ) from error
 
         try:

@@ -322,12 +322,14 @@ class KafkaWriter:
             )
         if 0 in timestamps_ms:
             raise ConfigError(
-                "timestamp_ms=0 cannot be sent to a cluster, whose client reads it as now: pass 1 or more"
+                "timestamp_ms=0 cannot be sent to a cluster, because confluent-kafka replaces it with the current "
+                "time: pass 1 or more"
             )
         for name, _ in (header for pairs in headers for header in pairs):
             if "\0" in name:
                 raise ConfigError(
-                    f"the header name {name!r} cannot be sent to a cluster, whose client cuts it at the NUL"
+                    f"the header name {name!r} cannot be sent to a cluster, because confluent-kafka truncates it at "
+                    "the NUL character"
                 )
 
     def check_delay(self) -> None:

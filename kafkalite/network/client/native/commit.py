@@ -444,7 +444,7 @@ def _attempt(retries: Retries, send: Callable[[Deadline], KafkaliteError | None]
 def _refuse_deposed(link: BrokerLink, leader_epochs: Iterable[int]) -> None:
     """Raise `NotLeaderError` if an earlier attempt went to a later leader than this one."""
     if any(epoch > link.leader.epoch for epoch in leader_epochs):
-        raise NotLeaderError(f"the broker at {link.address} has been deposed")
+        raise NotLeaderError(f"the broker at {link.address} is no longer the leader")
 
 
 def _group(sent: GroupOffsets) -> CommitGroup:

@@ -42,7 +42,9 @@ def history(connection: ClusterConnection, source: Source, key_range: KeyRange) 
     topic = source.topic
     key, partition_of, *bounds = key_range
     if len(key) > MAX_KEY_BYTES:
-        raise RecordTooLargeError(f"a key of {len(key)} bytes cannot be looked up remotely: at most {MAX_KEY_BYTES}")
+        raise RecordTooLargeError(
+            f"a key of {len(key)} bytes cannot be looked up remotely: the limit is {MAX_KEY_BYTES} bytes"
+        )
     start, end, last = (-1 if bound is None else min(bound, MAX_OFFSET) for bound in bounds)
 
     while True:

@@ -94,7 +94,10 @@ def _refuse_lock_out(name: str, changes: Sequence[Change], call: Call) -> None:
                 "add it with `kafkalite user add` on the store's file"
             )
     elif name == call.stream.user and deleted == credentials(call.broker.engine, name).keys():
-        raise InvalidRequestError(f"{name!r} would lock itself out: delete it as another user, or on the store's file")
+        raise InvalidRequestError(
+            f"{name!r} would lock itself out: delete it as another user, or with `kafkalite user delete` on the "
+            "store's file"
+        )
 
 
 def _is_valid(upsertion: ScramCredentialUpsertion) -> bool:

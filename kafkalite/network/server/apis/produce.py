@@ -162,7 +162,9 @@ def _response(
     if request.acks == 0:
         for error, _ in outcomes:
             if isinstance(error, KafkaliteError):
-                raise InvalidRequestError(f"it appended without acknowledgement, and that failed: {error}") from error
+                raise InvalidRequestError(
+                    f"it sent records with acks=0, and they could not be appended: {error}"
+                ) from error
         return None
 
     remaining = iter(outcomes)
@@ -177,7 +179,8 @@ def _refusal(request: ProduceRequest, call: Call) -> RefusalError | None:
     """Return the error that refuses the whole request, or None."""
     if call.version < FIRST_WITH_BATCHES:
         return RefusalError(
-            ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT, f"Produce {call.version} carries old record formats"
+            ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+            f"version {call.version} of Produce carries old record formats: upgrade the client",
         )
     if request.acks not in (0, 1, -1):
         return RefusalError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks={request.acks} is not valid: use 0, 1 or -1 (all)")

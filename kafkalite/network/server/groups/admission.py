@@ -61,15 +61,17 @@ class Admission:
         if sum(held.peer is peer for held in others) >= MAX_MEMBERS_PER_CONNECTION:
             raise RefusalError(
                 ErrorCode.GROUP_MAX_SIZE_REACHED,
-                f"this connection has {MAX_MEMBERS_PER_CONNECTION} group members already: use one for each member",
+                f"this connection has {MAX_MEMBERS_PER_CONNECTION} group members already: use a separate connection "
+                "for each member",
             )
 
         if len(others) >= self._max_members or sum(held.size for held in others) + size > MAX_MEMBER_BYTES:
             may_retry = self._make_room()
             raise RefusalError(
                 ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if may_retry else ErrorCode.GROUP_MAX_SIZE_REACHED,
-                f"the server is full: it holds {self._max_members} group members with {MAX_MEMBER_BYTES} bytes at "
-                "most. Close some, or raise its limit of open files (ulimit -n)",
+                f"the server is full: it holds at most {self._max_members} group members, with {MAX_MEMBER_BYTES} "
+                "bytes of subscriptions and assignments in total. Close some consumers, or raise the server's limit of "
+                "open files (ulimit -n)",
             )
         self._held[key] = _Admitted(peer, size)
 

@@ -107,7 +107,9 @@ class ShareGroups:
         """Have a member join its group, for as long as its connection is open."""
         member, config, stream = attached
         if stream.on_close is not None:
-            raise InvalidRequestError("this connection has already joined a share group: use one for each member")
+            raise InvalidRequestError(
+                "this connection has already joined a share group: use a separate connection for each member"
+            )
 
         key = config.group_id, member.member_id
         topics = [source.topic for source in config.sources]

@@ -316,11 +316,14 @@ class Handler(BaseHTTPRequestHandler):
     def _user(self) -> str:
         """Authenticate the client, and return its username."""
         if "Origin" in self.headers:
-            raise HttpError(403, "this port does not answer web pages")
+            raise HttpError(403, "this port does not answer web pages: it refuses requests with an Origin header")
         if self.gate is None or not self.gate.requires_login():
             host = self.headers.get("Host", "")
             if ip_address(self.server.host).is_loopback and _is_public(host):
-                raise HttpError(403, f"this port needs no password, and does not answer at {host!r}: use 127.0.0.1")
+                raise HttpError(
+                    403,
+                    f"this port needs no password, so it refuses requests for the host name {host!r}: use 127.0.0.1",
+                )
             return ANONYMOUS
 
         if not self.server.is_private:

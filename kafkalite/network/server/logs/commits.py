@@ -255,7 +255,9 @@ class PendingCommit:
             snapshot.refresh(topic)
         self._is_absent = not next_offsets
         if next_offsets:
-            raise SequenceError("a part of this commit's receipt has expired: read its topics to learn the outcome")
+            raise SequenceError(
+                "the server no longer knows whether all of this commit was stored: read its topics to learn the outcome"
+            )
         return False
 
 

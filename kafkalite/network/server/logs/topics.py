@@ -190,7 +190,9 @@ def check_may_trim(topic: TopicState) -> None:
     """Refuse a client's deletion of records from a topic that is only compacted, as Kafka does."""
     if "delete" not in topic.settings["cleanup_policy"]:
         raise RefusalError(
-            ErrorCode.POLICY_VIOLATION, f"topic {topic.name!r} is only compacted: add delete to its cleanup.policy"
+            ErrorCode.POLICY_VIOLATION,
+            f"topic {topic.name!r} is only compacted, so clients cannot delete its records: add delete to its "
+            "cleanup.policy",
         )
 
 

@@ -173,7 +173,8 @@ class Authorizer:
             situation = "these would be the first ACLs, and " if rules.is_open else "after this change, "
             raise InvalidRequestError(
                 f"{situation}{client.principal} could not change the ACLs again: allow it ALTER on the cluster, make "
-                f"the change as another user or on the file, or start the server with super.users={client.principal}"
+                "the change as another user or directly on the store's file, or start the server with "
+                f"super.users={client.principal}"
             )
 
 

@@ -103,7 +103,7 @@ def test_failure_is_one_line_and_status_1_after_the_handlers_traceback(directory
     with started(directory, orders, "handlers:Desk.fail", "--retries", "0") as process:
         _, log = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 1
-    assert re.match(r"kafkalite: 'orders', partition \d, offset 0 failed 1 times.*no", log.splitlines()[-1])
+    assert re.match(r"kafkalite: 'orders', partition \d, offset 0 failed once.*no", log.splitlines()[-1])
     assert log.count("Traceback") == 1
     assert re.search(r'File ".*handlers.py", line \d+, in fail\n', log)
 

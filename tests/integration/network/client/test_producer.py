@@ -38,7 +38,7 @@ def test_timeouts_hold_while_the_broker_is_down(
             try:
                 producer.flush(timeout=0.1)
             except KafkaTimeoutError as timeout:
-                is_refused = "1 records were not committed" in str(timeout)
+                is_refused = "1 record was not committed" in str(timeout)
             assert isinstance(lost.exception(), error)
 
 

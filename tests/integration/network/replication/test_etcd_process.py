@@ -288,7 +288,7 @@ def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
         try:
             running = [pool.submit(host.run) for host in hosts.values()]
             if has_answered:
-                until(lambda: "only on c, which is no majority" in request_status(first).get("problem", ""))
+                until(lambda: "only on c, which is not a majority" in request_status(first).get("problem", ""))
                 assert not list(tmp_path.glob("[ab]-etcd/data"))
             else:
                 until(lambda: len(request_status(first).get("in_sync", ())) == 3)

@@ -16,7 +16,7 @@ def test_the_first_acl_lists_users_without_permissions(run: Run, orders: Path) -
     assert result.exit_code == 0
     assert result.stderr.splitlines() == [
         "4 ACLs added",
-        "from now on, users may do only what ACLs allow; no ACL names bob",
+        "from now on, users may do only what ACLs allow; users without an ACL: bob",
     ]
     assert run("acl", "add", orders, "bob", "-t", "orders").stderr == "1 ACL added\n"
 
@@ -26,7 +26,7 @@ def test_an_unknown_user_causes_a_warning(run: Run, orders: Path) -> None:
     assert run("acl", "add", orders, "alic", "-t", "orders").stderr.splitlines() == [
         "1 ACL added",
         "there is no user alic yet: `kafkalite user add` adds one",
-        "from now on, users may do only what ACLs allow; no ACL names alice",
+        "from now on, users may do only what ACLs allow; users without an ACL: alice",
     ]
     assert run("acl", "add", orders, "*", "-t", "orders").stderr == "1 ACL added\n"
 

@@ -78,7 +78,7 @@ def test_dump_of_one_segment(run: Run, layout_path: Path) -> None:
     assert second[-1]["kind"] == "end"
     result = run("log", "dump", layout_path, "--segment", 9)
     assert result.exit_code == 1
-    assert "there are 1, 2, 3" in result.stderr
+    assert "the segments are 1, 2, 3" in result.stderr
 
 
 def test_dump_and_verify_beside_a_store_in_use(run: Run, orders: Path) -> None:

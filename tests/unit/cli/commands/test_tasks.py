@@ -88,4 +88,4 @@ def test_cancel_says_why_it_has_no_effect(run: Run, path: Path, ids: dict[str, s
 
     assert command.exit_code == 1
     assert f"{ids['good']} was not canceled: it has already finished" in command.stderr
-    assert f"{ids['canceled']} was not canceled: it was canceled before" in command.stderr
+    assert f"{ids['canceled']} was not canceled: it was already canceled" in command.stderr

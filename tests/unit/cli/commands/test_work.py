@@ -49,8 +49,8 @@ def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders
 @pytest.mark.parametrize(
     ("option", "why"),
     [
-        ("--backoff=soon", "pass seconds, or some of 'initial=1"),
-        ("--backoff=first=1", "pass seconds, or some of 'initial=1"),
+        ("--backoff=soon", "pass a number of seconds, or one or more of the settings 'initial=1"),
+        ("--backoff=first=1", "pass a number of seconds, or one or more of the settings 'initial=1"),
         ("--backoff=initial=9,maximum=2", "maximum=2.0 is not valid"),
         ("--share --transactional", "need a consumer group"),
         ("--share --ordering=key", "need a consumer group"),

@@ -168,7 +168,7 @@ def test_share_group_begins_again_at_altered_offsets_and_with_its_deletion(store
     def values() -> list[bytes | None]:
         with store.share_group("g", ["t"]) as group:
             for refused in (lambda: store.admin.alter_offsets("g", {ZERO: 0}), lambda: store.admin.delete_group("g")):
-                with pytest.raises(GroupNotEmptyError, match="'g' has members, share-"):
+                with pytest.raises(GroupNotEmptyError, match=r"'g' has members \(share-"):
                     refused()
             return sorted(record.value for record in group.records(until="end"))
 

@@ -317,7 +317,7 @@ def test_sticky_a_member_that_joins_moves_what_it_gets_and_nothing_else(
 def test_unknown_assignor_error_suggests_the_closest_name() -> None:
     with pytest.raises(ConfigError, match="did you mean 'cooperative-sticky'"):
         resolve_assignor("cooperative_stiky")
-    with pytest.raises(ConfigError, match="'zebra': there are range, roundrobin, sticky, cooperative-sticky"):
+    with pytest.raises(ConfigError, match="'zebra': use one of range, roundrobin, sticky, cooperative-sticky"):
         resolve_assignor("zebra")
 
 

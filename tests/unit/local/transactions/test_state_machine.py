@@ -215,7 +215,7 @@ def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
         Whole(PID, fenced.epoch, 200),
         End(PID, fenced.epoch, 200, False),
     ):
-        with pytest.raises(ProducerFencedError, match="claim the id again"):
+        with pytest.raises(ProducerFencedError, match="create a new producer with that transactional id"):
             step(fenced, event)
     renewed = step(fenced, Claim(NEXT, TIMEOUT, 200)).after
     assert renewed.producer_id == NEXT

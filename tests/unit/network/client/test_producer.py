@@ -11,7 +11,7 @@ from tests.kit.races import paused_after_outcome
 def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, plain: kafkalite.Store) -> None:
     orders = plain.topic("orders")
     served.topic("orders").alter(max_message_bytes=300)  # which the connection has not heard of
-    with pytest.raises(DeliveryError, match="1 records were not committed") as caught, plain.producer() as producer:  # noqa: PT012
+    with pytest.raises(DeliveryError, match="1 record was not committed") as caught, plain.producer() as producer:  # noqa: PT012
         seen = producer.send(orders, b"x" * 400, key=b"seen")
         assert isinstance(seen.exception(), RecordTooLargeError)
         producer.send(orders, b"good").result()

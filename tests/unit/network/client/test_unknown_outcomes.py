@@ -265,7 +265,7 @@ def test_a_deposed_leader_cannot_resolve_what_was_sent_to_its_successor(
     writer._flight(commit, None, 0).leader_epoch = 7  # as after an attempt there
     if not is_retried:
         writer._mark_in_doubt([writer._flights[commit]], "no response")
-    with no_retries(), pytest.raises(KafkaTimeoutError, match="has been deposed"):
+    with no_retries(), pytest.raises(KafkaTimeoutError, match=r"the broker at .* is no longer the leader"):
         writer.commit_all([commit], TIMEOUT) if is_retried else writer.resolve_in_doubt(TIMEOUT)
     assert values(store) == []
 

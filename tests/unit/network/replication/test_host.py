@@ -47,7 +47,7 @@ def test_clients_connect_to_the_peers_and_to_no_other_address(tmp_path: Path) ->
 
 
 def test_a_single_file_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(UnsupportedError, match="directory"):
+    with pytest.raises(UnsupportedError, match=r"only a directory .* `kafkalite backup .*shop\.klite data/`"):
         Host(tmp_path / "shop.klite", "a", "a=h1,b=h2,c=h3")
 
 

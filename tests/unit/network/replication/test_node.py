@@ -189,6 +189,28 @@ def test_a_cluster_begins_with_a_higher_epoch_than_its_store_had(node: Replicati
     assert node.leader.record.epoch == 6
 
 
+def test_a_leader_that_is_not_open_yet_says_that_it_has_just_taken_over(
+    node: ReplicationNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Leader, "_is_silent", Mock(return_value=False))  # the other hosts are not there
+    take_over(node)
+    assert node.leader is not None
+
+    with pytest.raises(NotEnoughReplicasError, match="has just taken over, and is waiting for its in-sync replicas"):
+        node.leader.check()
+
+
+def test_a_leader_names_the_in_sync_replica_that_it_cannot_reach(
+    node: ReplicationNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Leader, "_is_silent", lambda _, name: name == "c:1")
+    take_over(node)
+    assert node.leader is not None
+
+    with pytest.raises(NotEnoughReplicasError, match="of which this leader cannot reach c:1: at least 2 replicas"):
+        node.leader.check()
+
+
 def test_a_host_continues_after_it_had_no_free_descriptor(peer: ReplicationConnection) -> None:
     peer.send(Message(STATUS))
     assert peer.receive().json["role"] == "follower"

@@ -13,6 +13,7 @@ from kafkalite.common.operation import Append, Operation
 from kafkalite.errors import NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
+from kafkalite.log import plural
 from kafkalite.storage import catalog, recovery
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Positions
@@ -45,7 +46,7 @@ def test_report_counts_what_was_checked(store: kafkalite.Store) -> None:
     assert report.rows > 7
     assert report.topics == 1
     assert report.logs == 2
-    assert str(report).startswith("ok: 1 segments, 5 batches, 6 records")
+    assert str(report).startswith("ok: 1 segment, 5 batches, 6 records")
 
 
 def change(store: kafkalite.Store, key: bytes, value: bytes | None) -> None:
@@ -83,7 +84,7 @@ def test_every_flipped_frame_is_found(store: kafkalite.Store, path: Path) -> Non
             flip(path, stored.position + at)
             report = store.check()
             assert not report.ok
-            assert "problems" in str(report)
+            assert str(report).startswith(f"{plural(len(report.problems), 'problem')} in ")
             flip(path, stored.position + at)
     assert store.check().ok
 
@@ -314,7 +315,7 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
         report = kafkalite.check(path)
         assert report.ok
         assert report.notes == [
-            "1 logs of deleted topics, whose space has not been reclaimed yet",
+            "1 log of deleted topics, whose space has not been reclaimed yet",
             "segment 2 is prepared and still empty (1048576 bytes)",
             "the file notes.txt does not belong to the store",
         ]

@@ -266,7 +266,7 @@ def test_logs_of_a_lost_catalog_become_recovered_topics(path: Path, both: bool) 
     report = reported(path)
     assert report.recovered == ["recovered-log-16", "recovered-log-17"]
     assert report.lost == [LogRange(0, 0 if both else 1, 2, None, None)]
-    assert "it is 'recovered-log-16' now" in str(report)
+    assert "its records are now in the topic 'recovered-log-16'" in str(report)
     assert "deleted topics may be back" in str(report)
     with kafkalite.connect(path, create=False) as store:
         assert store.topics() == ["recovered-log-16", "recovered-log-17"]
