@@ -340,6 +340,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks.task_store", "api.writing.direct"): "a plain enqueue needs no whole transaction (decision 17)",
     ("tasks.task_store", "aio.store"): "concurrent calls of `aenqueue` share a flush",
     ("tasks.task_store", "backend"): "the type of such a commit",
+    ("tasks.topics", "api.store"): "refuses Apache Kafka with an error that names tasks",
     ("tasks.topics", "api.topic"): "hides the records of tasks from interceptors",
     ("contrib.dlt_exports", "system.disk"): "file locks on every platform",
     ("tasks.call", "system.descriptors"): "its event loop has descriptors",

@@ -40,10 +40,13 @@ from tests.project.docs_kit import DOCS, FENCE, NO_RUN, OUTPUT, PAGES, ROOT, Blo
 SITE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS)]
 USERS_PAGES = [page for page in SITE_PAGES if page.name != "format.md" and page.parent.name != "decisions"]
 """The others are for developers, and not in the navigation."""
+REFERENCE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS / "reference")]
 LEAVES_DAMAGE = "<!-- leaves damage -->"
 LINK = re.compile(r"\[[^]]*\]\(([^)#\s]+)[^)]*\)")
 ANCHORED = re.compile(r"\[[^]]*\]\(([^)#\s]*)#([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.*)$", re.MULTILINE)
+TABLE_HEADER = re.compile(r"^ *(\|.*)\n *\|[ :|-]+$", re.MULTILINE)
+EMPTY_CELL = re.compile(r"\| *\|")
 SHELL = {"sh", "bash", "shell", "console"}
 RUN_BY_THE_GATE = "python3 dev.py"
 PATIENCE_S = 120
@@ -201,14 +204,26 @@ def test_the_reference_is_what_the_code_says(name: str) -> None:
 
 
 def test_every_public_name_is_on_a_page_of_the_reference() -> None:
-    pages = "".join((DOCS / "reference" / name).read_text() for name in ("api.md", "errors.md"))
+    pages = "".join(page.read_text() for page in REFERENCE_PAGES)
     public = [name for name in kafkalite.__all__ if not name.startswith("_") and name != "errors"]
-    assert [name for name in public if f"### kafkalite.{name}\n" not in pages and f"| `{name}` |" not in pages] == []
+    error_page = (DOCS / "reference" / "errors.md").read_text()
+    assert [name for name in public if f"# kafkalite.{name}\n" not in pages and f"| `{name}` |" not in error_page] == []
 
 
 def test_every_asyncio_name_is_in_the_reference() -> None:
-    page = (DOCS / "reference" / "asyncio.md").read_text()
-    assert [name for name in aio.__all__ if f"## kafkalite.aio.{name}\n" not in page] == []
+    pages = "".join(page.read_text() for page in REFERENCE_PAGES)
+    assert [name for name in aio.__all__ if f"# kafkalite.aio.{name}\n" not in pages] == []
+
+
+def test_no_page_describes_a_class_that_is_gone() -> None:
+    pages = {page.relative_to(DOCS / "reference").as_posix() for page in DOCS.glob("reference/*/*.md")}
+    assert pages == reference.CLASS_PAGES.keys()
+
+
+@for_each(PAGES)
+def test_every_column_of_a_table_has_a_header(page: Path) -> None:
+    headers = TABLE_HEADER.findall(page.read_text(encoding="utf-8"))
+    assert [header for header in headers if EMPTY_CELL.search(header)] == []
 
 
 def test_the_readme_shows_python() -> None:
@@ -244,8 +259,13 @@ def test_the_pages_about_the_source_name_only_files_that_exist() -> None:
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
-    front = (DOCS / "index.md").read_text()
-    linked = {(DOCS / target).resolve() for target in LINK.findall(front)}
+    # The page of a class is one step further, in the overview of its API.
+    overviews = [DOCS / "reference" / name for name in ("api.md", "asyncio.md", "tasks.md")]
+    linked = {(DOCS / target).resolve() for target in LINK.findall((DOCS / "index.md").read_text())}
+    for overview in overviews:
+        targets = LINK.findall(overview.read_text())
+        linked |= {overview.parent / target for target in targets if target in reference.CLASS_PAGES}
+
     assert set(USERS_PAGES) - {DOCS / "index.md"} <= linked
 
 
