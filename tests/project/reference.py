@@ -552,13 +552,25 @@ An `AssertionError` raised inside kafkalite indicates a bug in kafkalite.
 
 
 def _category_section(category: type[errors.KafkaliteError]) -> str:
-    rows = [("class", "also inherits from", "Kafka's code", "retriable", "meaning", "fix")]
+    rows = [("class", "meaning", "what to do")]
     for row in errors.ERRORS:
         if issubclass(row, category) and row is not category:
-            parents = ", ".join(f"`{base.__name__}`" for base in row.__bases__ if base is not category)
-            code = "" if row.code is None else f"{row.code} {KAFKA_NAMES.get(row.code, '')}".strip()
-            rows.append((f"`{row.__name__}`", parents, code, "yes" if row.retriable else "no", _meaning(row), row.fix))
+            meaning = " ".join([_meaning(row), *_error_facts(row, category)])
+            rows.append((f"`{row.__name__}`", meaning, row.fix))
     return f"## {category.__name__}\n\n{table(*rows)}"
+
+
+def _error_facts(error: type[errors.KafkaliteError], category: type[errors.KafkaliteError]) -> Iterator[str]:
+    """Yield a sentence for each of these that an error has: other base classes, a Kafka code, and `retriable`."""
+    parents = [f"`{base.__name__}`" for base in error.__bases__ if base is not category]
+    if parents:
+        yield f"Inherits from {' and '.join(parents)}."
+    if error.code in KAFKA_NAMES:
+        yield f"Kafka's code is {error.code} ({KAFKA_NAMES[error.code]})."
+    elif error.code is not None:
+        yield f"Kafka's code is {error.code}."
+    if error.retriable:
+        yield "Retriable."
 
 
 def _meaning(error: type[errors.KafkaliteError]) -> str:
@@ -705,10 +717,13 @@ kafka-python integration tests pass.
 
 
 def commands_page() -> str:
-    """Return the page that documents every command."""
-    commands = list(_commands(cli, ("kafkalite",)))
-    parts = [
-        f"""# Commands
+    """Return the page that lists every command, with a link to its description."""
+    rows = [
+        (f"[`{name}`]({path}#{slug(name)})", _short(command))
+        for path, commands in _commands_by_page().items()
+        for name, command in commands.items()
+    ]
+    return f"""# Commands
 
 {GENERATED}
 The command line requires the [`cli` extra](../installation.md#extras). `python -m kafkalite` is equivalent to
@@ -716,10 +731,30 @@ The command line requires the [`cli` extra](../installation.md#extras). `python 
 130 after Ctrl-C and 141 for a broken pipe. Errors are printed as one line on standard error. Color and progress bars
 appear only on a terminal.
 
-{table(("command", "description"), *((f"[`{name}`](#{slug(name)})", _short(command)) for name, command in commands))}"""
-    ]
-    parts += [_command_section(name, command) for name, command in commands]
+{table(("command", "description"), *rows)}"""
+
+
+def command_page(commands: dict[str, click.Command]) -> str:
+    """Return the page of one command, or of a group of commands such as `kafkalite topic`."""
+    first_name = next(iter(commands))
+    title = " ".join(first_name.split()[:2])
+    parts = [f"# {title}\n", GENERATED]
+    for name, command in commands.items():
+        if name != title:
+            parts.append(f"## {name}\n")
+        parts.append(_command_section(name, command))
+
+    parts.append("See also the [list of all commands](../commands.md).\n")
     return "\n".join(parts)
+
+
+def _commands_by_page() -> dict[str, dict[str, click.Command]]:
+    """Return the commands by their full names, grouped by the path of their page."""
+    pages: dict[str, dict[str, click.Command]] = {}
+    for name, command in _commands(cli, ("kafkalite",)):
+        first_word = name.split()[1]
+        pages.setdefault(f"commands/{first_word}.md", {})[name] = command
+    return pages
 
 
 def _commands(command: click.Command, path: tuple[str, ...]) -> Iterator[tuple[str, click.Command]]:
@@ -742,7 +777,7 @@ def _command_section(name: str, command: click.Command) -> str:
     arguments = [parameter for parameter in command.params if isinstance(parameter, click.Argument)]
     usage = [name, *(["[OPTIONS]"] if len(command.params) > len(arguments) else [])]
     usage += [_argument(parameter) for parameter in arguments]
-    parts = [f"## {name}\n", f"```text\n{' '.join(usage)}\n```\n", _help_text(command.help or "")]
+    parts = [f"```text\n{' '.join(usage)}\n```\n", _help_text(command.help or "")]
     options = [
         parameter for parameter in command.params if isinstance(parameter, click.Option) and not parameter.hidden
     ]
@@ -1122,9 +1157,11 @@ def _class_pages() -> Iterator[tuple[str, Callable[[], str]]]:
         yield class_path("tasks", name), partial(page, shows_constructor=value is tasks.Tasks)
 
 
-CLASS_PAGES = dict(_class_pages())
+COMMAND_PAGES = {path: partial(command_page, commands) for path, commands in _commands_by_page().items()}
+SUBPAGES = dict(_class_pages()) | COMMAND_PAGES
+"""The pages of single classes and commands. An overview links to each."""
 PAGES = {
-    **CLASS_PAGES,
+    **SUBPAGES,
     "api.md": api_page,
     "asyncio.md": asyncio_page,
     "clients.md": clients_page,

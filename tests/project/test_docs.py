@@ -215,9 +215,9 @@ def test_every_asyncio_name_is_in_the_reference() -> None:
     assert [name for name in aio.__all__ if f"# kafkalite.aio.{name}\n" not in pages] == []
 
 
-def test_no_page_describes_a_class_that_is_gone() -> None:
+def test_no_page_describes_a_class_or_a_command_that_is_gone() -> None:
     pages = {page.relative_to(DOCS / "reference").as_posix() for page in DOCS.glob("reference/*/*.md")}
-    assert pages == reference.CLASS_PAGES.keys()
+    assert pages == reference.SUBPAGES.keys()
 
 
 @for_each(PAGES)
@@ -259,12 +259,12 @@ def test_the_pages_about_the_source_name_only_files_that_exist() -> None:
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
-    # The page of a class is one step further, in the overview of its API.
-    overviews = [DOCS / "reference" / name for name in ("api.md", "asyncio.md", "tasks.md")]
+    # The page of a class or a command is one step further, in an overview.
+    overviews = [DOCS / "reference" / name for name in ("api.md", "asyncio.md", "tasks.md", "commands.md")]
     linked = {(DOCS / target).resolve() for target in LINK.findall((DOCS / "index.md").read_text())}
     for overview in overviews:
         targets = LINK.findall(overview.read_text())
-        linked |= {overview.parent / target for target in targets if target in reference.CLASS_PAGES}
+        linked |= {overview.parent / target for target in targets if target in reference.SUBPAGES}
 
     assert set(USERS_PAGES) - {DOCS / "index.md"} <= linked
 
