@@ -32,6 +32,7 @@ handler's `close()` is deferred while a call is running. So that it need not wai
 
 import contextlib
 import threading
+import warnings
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
@@ -104,6 +105,8 @@ ANY_REQUESTER: Final = "anybody"
 REWIND_TIMEOUTS: Final = Backoff(initial=1, factor=2, maximum=15, jitter=0)
 """The timeout of each attempt to rewind. A poll's own timeout may be too short for a slow disk."""
 REWIND_BACKOFF_SECONDS: Final = 0.1
+MAX_COMMITS_OF_A_BATCH: Final = 2
+"""More commits of one batch cause a warning. A correct program may commit twice, the second time when it stops."""
 _UNAVAILABLE_ERRORS: Final = KafkaTimeoutError, NotEnoughReplicasError, OutcomeUnknownError, StoreBusyError
 _LOGGED_ACTIONS: Final = {"skip": "skipped", "dead_letter": "sent to the dead letter topic"}
 
@@ -759,7 +762,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Args:
             offsets: The next offset to read, by partition. `None` commits all delivered records, including the
-                in-flight one.
+                in-flight one. After `poll` or `batches`, that is the whole batch, so commit only after its last record.
             metadata: Strings to store with `offsets`, by partition.
 
         Raises:
@@ -782,12 +785,32 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 member.commit(offsets_by_key, metadata_by_key, is_explicit=True)
                 return
 
+            self._warn_of_commits_within_a_batch()
             member.commit(self._delivered_offsets(member), {}, is_explicit=False)
             # The member sets this flag when it loses a partition with uncommitted records. If it stayed set, the next
             # transaction would fail.
             member.has_forfeited = False
             if self._in_flight is not None:
                 self._in_flight.commit()
+
+    def _warn_of_commits_within_a_batch(self) -> None:
+        """Warn a program that seems to commit each record of a batch, although its first commit has covered them all.
+
+        An error would be worse: it would stop the program in the middle of a batch that is already committed.
+        """
+        batch = self._in_flight
+        if self._is_worker or not isinstance(batch, InFlightBatch):
+            return
+
+        if batch.commit_count == MAX_COMMITS_OF_A_BATCH and len(batch.offsets) > 1:
+            message = (
+                f"group {self.group_id!r} keeps committing the same {len(batch.offsets)} records. A commit or a "
+                "transaction covers all records that poll() or batches() has returned, so a crash would lose those "
+                "that are not processed yet. Commit once after the last record of each batch, or iterate with "
+                "`for record in group`, where a commit covers only the records so far"
+            )
+            # The number of frames up to the user's call varies, so the warning is attributed to this line.
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
 
     def _refuse_transaction(self, call: str) -> None:
         if self._transaction_member is not None:
@@ -973,6 +996,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member = self._checked_member()
             if self._transaction_member is not None:
                 raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
+            self._warn_of_commits_within_a_batch()
 
             # Apply the group's changes before the partitions are held, but not if that could release the partition of
             # a record that was delivered and is not committed.
@@ -1158,7 +1182,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Call this instead of entering the group. Crashed workers are restarted. On a signal, workers finish their
         in-flight records; a second signal terminates them immediately. A worker stays in the group while its handler
-        runs, regardless of `max_poll_interval_ms`.
+        runs, regardless of `max_poll_interval_ms`. Failures are logged, or printed on standard error if the
+        application has not configured logging.
 
         A record fails permanently if all its attempts fail, if it crashes its worker or the whole pool three times, or
         if it cannot be deserialized. If neither `on_error` nor `dead_letter` is passed, the group's settings apply.

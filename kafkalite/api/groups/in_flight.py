@@ -74,13 +74,14 @@ class InFlight:
 class InFlightBatch:
     """Records that are delivered together, and confirmed together by the next request."""
 
-    __slots__ = ("_start", "fetched", "offsets", "partition")
+    __slots__ = ("_start", "commit_count", "fetched", "offsets", "partition")
 
     def __init__(self, partition: Hashable, fetched: Fetched) -> None:
         self.partition = partition
         self.fetched = fetched
         self.offsets = fetched.columns.offsets
         self._start = self.offsets[0]
+        self.commit_count = 0
 
     def position(self, *, confirms: bool) -> int:
         """Return the offset after the batch, or without `confirms` that of its first uncommitted record."""
@@ -91,6 +92,7 @@ class InFlightBatch:
     def commit(self) -> None:
         """Mark the batch as processed."""
         self._start = self.position(confirms=True)
+        self.commit_count += 1
 
     def interrupt(self) -> None:
         """Do nothing: the records were all delivered together."""

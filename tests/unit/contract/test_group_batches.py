@@ -1,13 +1,13 @@
 """`ConsumerGroup.batches(max_records=, max_wait=)`."""
 
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any
 
 import pytest
 
-from kafkalite import Store
+from kafkalite import ConsumerGroup, Store
 from kafkalite.errors import ConfigError
 from kafkalite.system import background, clock
 from tests.kit.manual_clock import ManualClock
@@ -143,3 +143,43 @@ class TestWaiting:
 
         # After two batches of a second each, the record in partition 0 has waited longer than `max_wait`.
         assert partitions == [1, 1, 0, 1]
+
+
+def commit_directly(_store: Store, group: ConsumerGroup[Any, Any]) -> None:
+    group.commit()
+
+
+def commit_in_a_transaction(store: Store, group: ConsumerGroup[Any, Any]) -> None:
+    with store.transaction(group) as tx:
+        tx.send("out", b"")
+
+
+@pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
+def test_a_commit_for_each_record_of_a_batch_warns(store: Store, commit: Callable[..., None]) -> None:
+    store.topic("out")
+    topic = store.topic("t", value=int)
+    topic.append_many(range(5))
+
+    with store.consumer_group("g", topic, enable_auto_commit=False) as group:
+        next(group.batches(max_records=5, max_wait=AN_HOUR))
+        commit(store, group)
+        commit(store, group)  # A second commit, as in a `finally` clause, is harmless.
+
+        with pytest.warns(RuntimeWarning, match="group 'g' keeps committing the same 5 records"):
+            commit(store, group)
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
+def test_a_commit_for_each_record_of_a_loop_covers_only_that_record(store: Store, commit: Callable[..., None]) -> None:
+    store.topic("out")
+    topic = store.topic("t", value=int)
+    topic.append_many(range(5))
+
+    committed_offsets = []
+    with store.consumer_group("g", topic, enable_auto_commit=False) as group:
+        for _ in group.records(until="end"):
+            commit(store, group)
+            committed_offsets += group.committed().values()
+
+    assert committed_offsets == [1, 2, 3, 4, 5]
