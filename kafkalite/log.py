@@ -1,4 +1,6 @@
-"""The `kafkalite` logger, which is silent until the application configures it, and the limits on repeated lines.
+"""The `kafkalite` logger, and the limits on repeated lines.
+
+The logger is silent until the application configures logging, or runs a worker pool (`end_silence`).
 
 A retry loop has an `Outage`. A message that records or clients can cause again and again goes to `rarely`. Both log the
 first occurrence, then one after 1, 2, 4 … minutes and at least hourly, and the end. The rest is logged at DEBUG.
@@ -132,13 +134,27 @@ def log(name: str = "kafkalite") -> "logging.Logger":
     """
     import logging  # noqa: PLC0415  (slow to import)
 
-    package_logger = logging.getLogger("kafkalite")
-    if not package_logger.handlers:
-        package_logger.addHandler(logging.NullHandler())
-
+    _add_null_handler()
     logger = logging.getLogger(name)
     logger.addFilter(sanitize)
     return logger
+
+
+@cache
+def _add_null_handler() -> "logging.Handler":
+    """Silence the package, the first time that this is called. Return the handler that does so."""
+    import logging  # noqa: PLC0415  (slow to import)
+
+    handler = logging.NullHandler()
+    package_logger = logging.getLogger("kafkalite")
+    if not package_logger.handlers:
+        package_logger.addHandler(handler)
+    return handler
+
+
+def end_silence() -> None:
+    """From now on, let `logging` print warnings and errors on standard error if it finds no handler for them."""
+    log().removeHandler(_add_null_handler())
 
 
 class Outage:

@@ -18,6 +18,7 @@ from typing import Any, Final, Literal, Unpack
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
 from kafkalite.errors import ConfigError
+from kafkalite.log import end_silence
 from kafkalite.system import greenlets, init_process
 from kafkalite.workers import time_limits
 from kafkalite.workers.arguments import (
@@ -95,6 +96,9 @@ def run(
     check_count("workers", workers, MAX_WORKERS)
     if type(max_crashes) is not int or max_crashes < 0:
         raise ConfigError(f"max_crashes={max_crashes!r} is not valid: pass an int, 0 or more")
+
+    # A pool catches its handler's exceptions, so without a log nobody would learn of them.
+    end_silence()
 
     until = options.get("until")
     with Lifetime(group, is_finite=until is not None) as lifetime:

@@ -21,7 +21,7 @@ def handle(record):
     raise KeyError("customer")
 
 group_kind, where, on_error = sys.argv[1:]
-if where == "module" or __name__ == "__main__":
+if where == "module" or (where == "main" and __name__ == "__main__"):
     logging.getLogger().addHandler(Tracker(logging.WARNING))
 
 if __name__ == "__main__":
@@ -57,3 +57,18 @@ def test_the_pool_logs_a_failure_if_its_worker_has_no_handler(tmp_path: Path, gr
 
     assert lines == ["__main__ WARNING text", "__main__ ERROR text"]
     assert "this worker lacks the interceptor 'local'" in standard_error
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("group_kind", "on_error"), POOLS)
+def test_failures_are_printed_if_logging_is_not_configured(tmp_path: Path, group_kind: str, on_error: str) -> None:
+    lines, standard_error = run_pool(tmp_path, group_kind, "nowhere", on_error)
+
+    assert lines == []
+    assert standard_error.count("KeyError: 'customer'") >= 2
+
+
+def test_failures_are_not_printed_again_if_the_program_logs_them(tmp_path: Path) -> None:
+    _, standard_error = run_pool(tmp_path, "consumer_group", "main", "skip")
+
+    assert "KeyError" not in standard_error
