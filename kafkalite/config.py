@@ -888,7 +888,12 @@ def _find_row(scope: Scope, name: str, spelling: str | None = None) -> Setting:
     if scope == "topic" and is_keyword:
         # `partitions=` is not a setting, but a misspelling of it arrives here like one.
         candidates.append("partitions")
+    if scope == "group" and is_keyword:
+        # The callbacks are not settings either. confluent-kafka calls them `on_assign` and `on_revoke`.
+        candidates += ["on_assigned", "on_revoked", "on_lost"]
     hint = _suggestion(name, candidates)
+    if scope == "store" and name == "timeout":  # `sqlite3.connect` has this argument.
+        hint = "omit it, because kafkalite already waits up to 60 s for a lock that another process holds"
     if hint is None:
         hint = f"valid settings: {', '.join(sorted(valid_names))}"
 

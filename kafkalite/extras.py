@@ -78,10 +78,10 @@ class Extra:
         if not isinstance(cause, ImportError):
             return
 
-        # kafkalite is not on PyPI, so the suggested command installs from a checkout.
+        # kafkalite is not on PyPI, so the suggested command installs from a checkout or a file.
         failure = self._make_error(
             f"{self._feature} requires the '{self._extra}' extra ({cause}): run pip install '.[{self._extra}]' in your "
-            "kafkalite checkout"
+            f"kafkalite checkout, or pip install 'WHEEL_FILE[{self._extra}]' if you installed a wheel"
         )
         if isinstance(failure, ImportError):
             failure.name = cause.name

@@ -4,13 +4,14 @@ from typing import TYPE_CHECKING, Any
 
 from kafkalite.aio.forwarding import in_thread
 from kafkalite.api import admin as sync
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.system.loop.threads import MAINTENANCE
 
 if TYPE_CHECKING:
     from kafkalite.aio.store import Store
 
 
-class Admin:
+class Admin(metaclass=AnswersHabits):
     """The administration of a store, available as `store.admin`: users, ACLs, groups, brokers and statistics.
 
     It corresponds to Kafka's `Admin`, except that topics are managed through `Store` and `Topic`. Tasks may share it.

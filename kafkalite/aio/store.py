@@ -333,6 +333,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
         """Create a transaction without a producer. Any number of these may be open at the same time.
 
+        Only writes through the transaction, such as `Transaction.send`, belong to it. `Topic.append` inside its block
+        commits at once, and is not undone if the transaction aborts.
+
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
                 the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.

@@ -135,6 +135,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     ) -> RecordMetadata:
         """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
 
+        This is never part of a transaction: inside a transaction's block, it also commits at once. To write as part of
+        the transaction, use `Transaction.send`.
+
         Concurrent appends share a commit. Canceling the task does not withdraw the record.
 
         Args:

@@ -21,6 +21,7 @@ from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
@@ -37,7 +38,7 @@ T = TypeVar("T")
 
 
 @accepts_numpy
-class Transaction:
+class Transaction(metaclass=AnswersHabits):
     """Records and consumer offsets that are committed atomically.
 
     Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `async with` block. Records

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
 from kafkalite import config as config_table
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.common.offsets import check_offset, check_partition
 from kafkalite.common.topic_state import check_name
 from kafkalite.config import GroupConfigSettings
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 
 @lifecycle.guarded()
-class Admin:
+class Admin(metaclass=AnswersHabits):
     """The administration of a store, available as `store.admin`: users, ACLs, groups, brokers and statistics.
 
     It corresponds to Kafka's `Admin`, except that topics are managed through `Store` and `Topic`. It is thread-safe.

@@ -1,4 +1,4 @@
-"""Answers to habits from confluent-kafka, kafka-python, aiokafka and sqlite3: errors that name what to use here.
+"""Answers to habits from confluent-kafka, kafka-python, aiokafka, sqlite3 and Celery: errors that name what to use.
 
 None of these names exists for `hasattr`, tab completion or a type checker. Each is a descriptor that raises, because a
 `__getattr__` would turn off CPython's specialized attribute lookups for the whole class, and slow down `send`.
@@ -21,12 +21,19 @@ POOLS_ARE_BLOCKING: Final = (
     "only the blocking API starts worker pools, so open the store with the blocking connect(); "
     "the handler may still be `async def`"
 )
+OFFSETS_IN_TRANSACTIONS: Final = (
+    "pass the group to producer.transaction(group) or store.transaction(group), which also commits its offsets"
+)
 
 ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
     "module": {
-        ("Consumer", "KafkaConsumer", "AIOKafkaConsumer"): f"call connect(), and then {FACTORIES['ConsumerGroup']}",
-        ("KafkaProducer", "AIOKafkaProducer"): f"call connect(), and then {FACTORIES['Producer']}",
+        ("Consumer", "KafkaConsumer"): f"call connect(), and then {FACTORIES['ConsumerGroup']}",
+        ("KafkaProducer",): f"call connect(), and then {FACTORIES['Producer']}",
+        ("AIOKafkaConsumer",): f"call kafkalite.aio.connect(), and then {FACTORIES['ConsumerGroup']}",
+        ("AIOKafkaProducer",): f"call kafkalite.aio.connect(), and then {FACTORIES['Producer']}",
         ("AdminClient", "KafkaAdminClient"): "call connect(), and then store.topic(name) or store.admin",
+        ("KafkaException", "KafkaError", "Error"): "catch kafkalite.KafkaliteError, or a class of kafkalite.errors",
+        ("Tasks", "Celery"): "use `from kafkalite.tasks import Tasks`",
     },
     "Store": {
         ("execute", "cursor"): "use store.sql(query) to query, and topic.append(value) to write",
@@ -34,9 +41,18 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
         ("create_topic", "create_topics"): "use store.topic(name), which creates a missing topic",
         ("list_topics",): "use store.topics()",
         ("consumer",): f"use {FACTORIES['ConsumerGroup']}",
+        ("vacuum",): "use store.compact(), or close the store and call kafkalite.vacuum(path)",
+        ("task", "tasks"): "use `from kafkalite.tasks import Tasks`, and then Tasks(path)",
+    },
+    "Admin": {
+        ("create_topics",): "use store.topic(name), which creates a missing topic",
+        ("list_topics",): "use store.topics()",
     },
     "Topic": {
         ("send", "produce"): "use topic.append(value), or producer.send(topic, value)",
+        ("insert",): "use topic.append(value)",
+        ("last",): "use topic.tail(1), or topic.get(key) for the latest record of a key",
+        ("delete",): "use topic.delete_key(key), topic.delete_records(before), or store.delete_topic(name)",
         ("to_arrow",): "only the blocking API has it; with asyncio, query the topic with store.sql(query)",
     },
     "Producer": {
@@ -44,6 +60,16 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
         ("send_and_wait",): "use topic.append(value, key=key), which waits until the record is stored",
         ("poll",): "records are delivered in the background; use producer.flush() to wait for them",
         ("init_transactions", "begin_transaction"): "use producer.transaction() as a context manager",
+        ("commit_transaction", "abort_transaction"): (
+            "use producer.transaction() as a context manager, which commits at its end, and aborts on an exception"
+        ),
+        ("send_offsets_to_transaction",): OFFSETS_IN_TRANSACTIONS,
+    },
+    "Transaction": {
+        ("produce", "append", "execute"): "use transaction.send(topic, value, key=key)",
+        ("commit_transaction",): "it commits at the end of its block, or earlier with transaction.commit()",
+        ("abort_transaction", "rollback"): "use transaction.abort(), or raise an exception in its block",
+        ("send_offsets_to_transaction",): OFFSETS_IN_TRANSACTIONS,
     },
     "Delivery": {
         ("get",): "use delivery.result(timeout)",
@@ -52,12 +78,28 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
         ("subscribe",): f"pass the topics to {FACTORIES['ConsumerGroup']}",
         ("assign",): "use topic.read(partition, start=offset), which needs no group",
         ("consume", "getmany"): "use group.poll(), or iterate over the group",
+        ("consumer_group_metadata",): OFFSETS_IN_TRANSACTIONS,
+        ("store_offsets",): "to choose what is committed, pass enable_auto_commit=False, and use group.commit(offsets)",
         ("run", "run_batches"): POOLS_ARE_BLOCKING,
     },
     "ShareGroup": {
         ("subscribe",): f"pass the topics to {FACTORIES['ShareGroup']}",
         ("consume", "getmany"): "use group.poll(), or iterate over the group",
         ("run",): POOLS_ARE_BLOCKING,
+    },
+    "Tasks": {
+        ("AsyncResult",): "use app.get_result(task_id)",
+    },
+    "Task": {
+        ("delay",): "use task.enqueue(*args, **kwargs)",
+        ("apply_async",): "use task.enqueue(*args, **kwargs), or task.using(run_after=timedelta(...)).enqueue(...)",
+        ("retry",): "raise kafkalite.RetryAfter(seconds) in the task, or declare it with @app.task(retries=3)",
+        ("s",): "there are no signatures or chains; use task.enqueue(*args, **kwargs), which a task may also call",
+    },
+    "TaskResult": {
+        ("ready",): 'use result.status in ("SUCCESSFUL", "FAILED")',
+        ("successful",): 'use result.status == "SUCCESSFUL"',
+        ("result", "wait"): "use result.get(timeout), which waits for the task and returns its value",
     },
 }
 """What to do instead, by our class and the names that other libraries have. It serves the blocking and asyncio APIs.

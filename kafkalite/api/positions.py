@@ -176,10 +176,13 @@ def _resolve_position(
 
 def _checked_offset(offset: Any, name: str) -> int:
     if type(offset) is not int or not 0 <= offset <= MAX_OFFSET:
-        raise ConfigError(
+        message = (
             f"{name}={offset!r} is not valid: pass 'earliest', 'latest', an offset, a mapping of partition to offset, "
             "an aware datetime, or a timedelta before now"
         )
+        if name == "start" and type(offset) is int and offset < 0:
+            message += f". To read the last records, use topic.tail({-offset})"
+        raise ConfigError(message)
     return offset
 
 

@@ -359,6 +359,9 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
     def transaction(self, group: "ConsumerGroup[Any, Any] | None" = None) -> "Transaction":
         """Create a transaction without a producer. Any number of these may be open at the same time.
 
+        Only writes through the transaction, such as `Transaction.send`, belong to it. `Topic.append` inside its block
+        commits at once, and is not undone if the transaction aborts.
+
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
                 the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.
@@ -726,10 +729,19 @@ def _format_settings(key: BatchSerde[Any], value: BatchSerde[Any]) -> dict[str, 
 def _check_settings_match(topic: str, actual: Mapping[str, Any], requested: Mapping[str, Any]) -> None:
     for name, value in requested.items():
         if actual[name] != value:
+            current = _as_passed(name, actual[name])
+            passed = _as_passed(name, value)
             raise TopicSettingsError(
-                f"topic {topic!r} has {name}={actual[name]!r}, not {value!r}: omit it to use the current value, or "
-                f"change it with topic.alter({config_table.as_argument('topic', name, value)})"
+                f"topic {topic!r} has {name}={current!r}, not {passed!r}: omit it to use the current value, or "
+                f"change it with topic.alter({config_table.as_argument('topic', name, passed)})"
             )
+
+
+def _as_passed(name: str, value: Any) -> Any:
+    """Return a topic setting as a program writes it. The group ids of `delete_finished` are stored as one string."""
+    if name == "delete_finished" and isinstance(value, str):
+        return config_table.items(value)
+    return value
 
 
 def producer_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:

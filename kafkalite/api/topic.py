@@ -250,6 +250,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     ) -> RecordMetadata:
         """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
 
+        This is never part of a transaction: inside a transaction's block, it also commits at once. To write as part of
+        the transaction, use `Transaction.send`.
+
         Args:
             value: The record's value. `None` is a tombstone, if the value type allows it.
             key: The record's key. Required in a compacted topic.

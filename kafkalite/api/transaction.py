@@ -29,6 +29,7 @@ from types import TracebackType
 from typing import Any, Final, Protocol, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.batches import decode_records
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic, transaction_encoder_of
@@ -274,7 +275,7 @@ class _Batches:
 
 
 @lifecycle.guarded()
-class Transaction:
+class Transaction(metaclass=AnswersHabits):
     """Records and consumer offsets that are committed atomically.
 
     Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `with` block. Records are

@@ -39,6 +39,8 @@ INTERRUPTED = 130
 BROKEN_PIPE = 141
 NETWORK_COMMANDS = ("serve", "cluster")
 """The commands that cannot be imported if the network layer was deleted."""
+CELERY_COMMANDS = ("worker", "beat")
+"""The commands with which Celery runs tasks and schedules."""
 
 
 class CommandFailedError(Exception):
@@ -80,6 +82,13 @@ class LazyGroup(click.RichGroup):
             names = self.list_commands(ctx)
             similar_names = get_close_matches(name, names, n=1)
             hint = f"did you mean {similar_names[0]!r}?" if similar_names else f"the commands are: {', '.join(names)}"
+            if name in CELERY_COMMANDS and ctx.command.name == "tasks":
+                hint = "'kafkalite tasks run' runs background tasks and their cron schedules"
+            elif name in CELERY_COMMANDS and ctx.parent is None:
+                hint = (
+                    "'kafkalite tasks run' runs background tasks and their cron schedules, and 'kafkalite work' passes "
+                    "the records of topics to a function"
+                )
             if looks_like_store(name):
                 hint = f"the command comes before the store; {hint}"
             ctx.fail(f"There is no command {without_login(name)!r}; {hint}")

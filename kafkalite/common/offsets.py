@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import ConfigError, GroupNotFoundError, OffsetOutOfRangeError
-from kafkalite.model import TopicPartition
+from kafkalite.model import Record, TopicPartition
 
 
 def check_offset(partition: TopicPartition, offset: int, log_start: int, end: int) -> None:
@@ -36,6 +36,11 @@ def check_offsets(
     offsets: Mapping[TopicPartition, int], metadata: Mapping[TopicPartition, str] | None = None
 ) -> tuple[dict[TopicPartition, int], dict[TopicPartition, str]]:
     """Return copies of offsets to commit and of their metadata. Raises `ConfigError` if they are not valid."""
+    if isinstance(offsets, Record):
+        raise ConfigError(
+            "a record is not valid as offsets: to commit up to and including it, pass "
+            "{kafkalite.TopicPartition(record.topic, record.partition): record.offset + 1}"
+        )
     if not isinstance(offsets, Mapping) or not isinstance(metadata, Mapping | None):
         raise ConfigError(f"offsets={offsets!r}, metadata={metadata!r} are not valid: pass mappings by TopicPartition")
     if metadata is None:

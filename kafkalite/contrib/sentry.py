@@ -8,6 +8,7 @@
 Each attempt at a record or a task has a scope of its own, so its user, tags and breadcrumbs reach no other attempt.
 """
 
+import re
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -17,7 +18,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite import interceptors
-from kafkalite.errors import DeserializationError, SerializationError, WorkerError
+from kafkalite.errors import DeserializationError, SerializationError, TaskTimeoutError, WorkerError, WorkerLostError
 from kafkalite.extras import Extra
 from kafkalite.interceptors import AttemptInfo
 from kafkalite.log import ERROR
@@ -122,8 +123,22 @@ def _capture_failure(attempt: AttemptInfo, error: BaseException) -> None:
         # Version 2 takes the options for frames as an argument, and version 3 reads them from the client.
         options: dict[str, Any] = {"client_options": client.options} if sentry_sdk.VERSION.startswith("2.") else {}
         event, hint = event_from_exception(error, mechanism=mechanism, **options)
+        if error.__traceback__ is None and isinstance(error, TaskTimeoutError | WorkerLostError | WorkerError):
+            event["fingerprint"] = _fingerprint(attempt, error)
         sentry_sdk.capture_event(event, hint=hint)
     _flusher.flush()
+
+
+def _fingerprint(attempt: AttemptInfo, error: BaseException) -> list[str]:
+    """Return what groups the events of a crash or a timeout.
+
+    Such an event has no frames, so Sentry would group it by its message, which names a worker or an offset.
+    """
+    if attempt.task_name is not None:
+        return ["kafkalite", attempt.task_name, type(error).__name__]
+
+    # A record's crash and its timeout are both a `WorkerError`, and differ only in their words.
+    return ["kafkalite", attempt.source, re.sub(r"\d+", "N", str(error))]
 
 
 @cache

@@ -229,7 +229,10 @@ def _require_regular_file(fd: int, path: Path, may_have_links: bool) -> int:
     close(fd)
     if not is_regular:
         raise StoreLocationError(f"{path} is not a regular file: remove it, or copy the store")
-    raise StoreLocationError(f"{path} has {status.st_nlink} hard links: remove the others, or copy the store")
+    raise StoreLocationError(
+        f"{path} has {status.st_nlink} hard links: remove the others, or copy the store. On Linux and macOS, "
+        f"`find / -samefile '{path}'` lists them"
+    )
 
 
 def close(fd: int) -> None:

@@ -42,7 +42,14 @@ class TextFormatter(logging.Formatter):
     """Escapes control characters, because a message may quote a record."""
 
     def format(self, record: logging.LogRecord) -> str:
-        return log_text(redacted(super().format(record)))
+        text = super().format(record)
+
+        # An exception without frames is a single line, which is omitted if it only repeats the message.
+        if record.exc_text and "\n" not in record.exc_text:
+            _, _, error_message = record.exc_text.partition(": ")
+            if error_message and error_message in record.message:
+                text = text.removesuffix(f"\n{record.exc_text}")
+        return log_text(redacted(text))
 
 
 class _JsonFormatter(logging.Formatter):

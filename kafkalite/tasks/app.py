@@ -23,12 +23,15 @@ from typing import (
 
 import kafkalite
 from kafkalite import Store
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import refusing_writes
 from kafkalite.config import ConfigMapping, without_login
 from kafkalite.errors import ConfigError
+from kafkalite.log import plural
 from kafkalite.tasks.connection import Connection
 from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.cron import Schedule
+from kafkalite.tasks.logs import logger
 from kafkalite.tasks.options import Limits, TaskOptions, check_options
 from kafkalite.tasks.queues import check_queues
 from kafkalite.tasks.result import TaskResult
@@ -62,7 +65,7 @@ class _ContextDecorator(Protocol):
     def __call__(self, function: Callable[Concatenate[TaskContext, P], R], /) -> Task[P, R]: ...
 
 
-class Tasks:
+class Tasks(metaclass=AnswersHabits):
     """The tasks of an application. Create it at the top level of a module, where workers find it.
 
     The store is opened on first use. Threads and forked processes may share this object.
@@ -162,7 +165,8 @@ class Tasks:
             ConfigError: An option is not valid, the name is taken, or the function cannot be a task.
         """
         if unknown := options.keys() - TaskOptions.__optional_keys__:
-            raise ConfigError(f"a task has no option {min(unknown)!r}: use {', '.join(TaskOptions.__annotations__)}")
+            valid_names = ", ".join(["takes_context", *TaskOptions.__annotations__])
+            raise ConfigError(f"a task has no option {min(unknown)!r}: use {valid_names}")
         check_options(**options)
         if function is None:
             return partial(self.task, takes_context=takes_context, **options)
@@ -268,6 +272,8 @@ class Tasks:
         start_worker = partial(_start_worker, app_module, variable, self._connection)
         import_all = partial(_import_all, [*imports, app_module, *task_modules], begin or logging.basicConfig)
 
+        location = _without_password(self._connection.location)
+        logger.info("using the store %s; the application defines %s", location, plural(len(self._tasks), "task"))
         return pool.run(
             self.task_store,
             start_worker,

@@ -17,7 +17,7 @@ class Connection:
     """Opens a `TaskStore` without a lock, which a fork could leave held. It can be pickled."""
 
     def __init__(self, location: str, config: ConfigMapping | None, prefix: str, result_ttl: timedelta) -> None:
-        if not location.startswith("kafka://") and location != ":memory:":
+        if "://" not in location and location != ":memory:":
             # The working directory may change. Unlike `Path`, this keeps a trailing slash, which means a directory.
             location = os.path.join(Path.cwd(), location)  # noqa: PTH118
 

@@ -48,8 +48,10 @@ def _check_option(name: str, value: object) -> None:  # noqa: C901  (it parses o
             raise ConfigError(f"{name}={value!r:.200} is not valid: pass {expected}")
 
     match name.lower():
-        case "name" | "queue_name" | "cron" | "timezone":
+        case "name" | "queue_name" | "timezone":
             require(_is_name(value), "1 to 200 printable characters")
+        case "cron":
+            require(_is_name(value), "a cron expression of up to 200 characters, such as '*/5 * * * *' or '@daily'")
         case "queues":
             require(isinstance(value, list | tuple) and all(map(_is_name, value)), "a list of names")
         case "prefix":

@@ -10,6 +10,7 @@ from typing import (
     TypeVar,
 )
 
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.errors import KafkaTimeoutError, TaskFailedError, TaskNotFoundError
 from kafkalite.log import log_text
 from kafkalite.system.clock import Deadline, check_timeout
@@ -42,7 +43,7 @@ class Application(Protocol):
     def _decode_result(self, state: TaskState) -> Any: ...
 
 
-class TaskResult(Generic[R]):
+class TaskResult(Generic[R], metaclass=AnswersHabits):
     """A handle for one enqueued task. Each use reads the store, so there is nothing to refresh."""
 
     def __init__(self, app: Application, task_id: str | TaskId, name: str | None = None) -> None:

@@ -80,6 +80,8 @@ PAUSE_SECONDS: Final = 0.5
 """Between two tries of a write that the store does not accept."""
 MAX_WAIT_SECONDS: Final = 15.0
 """Between two checks of a task that is blocked, or waits for its unique key."""
+FREQUENT_CHECKS_TIME: Final = timedelta(minutes=1)
+"""For this long, a task that no worker can run is checked so often that only the stored checks are logged."""
 CHECK_SECONDS: Final = 0.02
 """The least time between the checks of two such tasks."""
 MAX_DEFERRAL_SECONDS: Final = 86400
@@ -446,7 +448,7 @@ class Runner:
 
         if state.reruns > task.state.reruns:
             logger.warning("%s stays READY, and runs again later: %s", state, state.reason, exc_info=error)
-        else:
+        elif is_news or time - since >= FREQUENT_CHECKS_TIME:
             rarely.warning("%s cannot run here now, and stays READY: %s", state, state.reason, exc_info=error)
         raise self._check_later(time - since)
 

@@ -77,7 +77,8 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
         blocked_by: Why the last worker could not run it, such as an unknown name.
         blocked_since: When that first happened.
         blocked_at: When that last happened.
-        return_value: The return value, as JSON.
+        return_value: The return value as undecoded JSON bytes, in a `msgspec.Raw`. For the value itself, call
+            `TaskResult.get`.
         arguments: `[args, kwargs]` as JSON, or null if they exceed 512 bytes and have a record of their own.
         generation: How many times `TaskResult.retry` has enqueued it again.
         is_timed_out: Whether its worker is being killed for a timeout.

@@ -19,6 +19,7 @@ from typing import (
 
 import kafkalite
 from kafkalite import Backoff, Transaction, interrupts
+from kafkalite.api.habits import AnswersHabits
 from kafkalite.errors import ConfigError
 from kafkalite.tasks.context import TaskContext, task_transactions
 from kafkalite.tasks.decorators import call_opaque
@@ -39,7 +40,7 @@ _STORED_OPTIONS: Final = {"queue_name", "priority", "unique", "run_after"}
 """The options that are part of a task's state. For the others, the worker's code decides."""
 
 
-class Task(Generic[P, R]):
+class Task(Generic[P, R], metaclass=AnswersHabits):
     """A function that workers can run, returned by `Tasks.task`.
 
     Attributes:

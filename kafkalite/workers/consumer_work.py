@@ -70,6 +70,10 @@ OUTAGE_SECONDS: Final = 0.25
 """The pause after a commit that the store could not accept for now."""
 OUTAGE_BACKOFF: Final = Backoff(initial=OUTAGE_SECONDS, factor=2, maximum=10, jitter=0)
 """The same for a transaction, whose handler runs again each time."""
+OUTSIDE_KILLS: Final = (
+    " (a kill from outside, such as kill -9 or the out-of-memory killer, counts too; in that case, run the pool again)"
+)
+"""The note for a record that has killed its workers. A pool cannot tell such a kill from a crash of the handler."""
 LETTER_RETRY_SECONDS: Final = 5.0
 MAX_SLEEP_SECONDS: Final = 0.2
 """The longest wait during which a worker notices neither a stop nor a rebalance."""
@@ -434,7 +438,7 @@ class ConsumerWork:
             self._discard(taken, reason, history.attempts, failure_with_stack(reason, history.stack))
             return False
         if history.crashes >= MAX_CRASHES and history.has_crashed_alone:
-            self._discard(taken, f"killed its worker {history.crashes} times", history.crashes)
+            self._discard(taken, f"killed its worker {history.crashes} times", history.crashes, note=OUTSIDE_KILLS)
             return False
         if history.due_ms > clock.boot_ms():
             is_oldest = self._is_oldest(taken)
@@ -715,8 +719,13 @@ class ConsumerWork:
         attempts: int,
         failure: AttemptFailure = NO_EXCEPTION,
         error: BaseException | None = None,
+        *,
+        note: str = "",
     ) -> None:
-        """Apply `on_error` to the first record: skip it, send it to the dead letter topic, or stop the pool."""
+        """Apply `on_error` to the first record: skip it, send it to the dead letter topic, or stop the pool.
+
+        `note` follows the reason in the error of a pool that stops because it has no dead letter topic.
+        """
         link = self._link
         letter_topic = self._job.settings["dead_letter"]
         position = (taken.fetched.source.topic.name, taken.fetched.partition, taken.offset)
@@ -735,7 +744,7 @@ class ConsumerWork:
             self._commit_positions()  # The supervisor forgets the record's history, so a crash must not repeat it.
             return
         if letter_topic is None:
-            fail_pool(link, f"{text}; there is no dead letter topic", report(), failure.lines, position)
+            fail_pool(link, f"{text}{note}; there is no dead letter topic", report(), failure.lines, position)
             self._finish(taken, 0)
             return
 

@@ -5,6 +5,8 @@ would write a failure, its supervisor therefore logs a copy, as text.
 """
 
 import logging
+import sys
+import warnings
 from typing import Final
 
 from kafkalite.common import interception
@@ -52,6 +54,23 @@ def give_up(
     if job.handling.is_intercepted:
         interception.report_failure(attempt, error)
     return error
+
+
+def warn_of_missing_sentry_integration() -> None:
+    """Warn if the application has set up Sentry without kafkalite's integration. This never imports the SDK."""
+    get_client = getattr(sys.modules.get("sentry_sdk"), "get_client", None)  # Version 1 of the SDK lacks this.
+    if get_client is None:
+        return
+
+    client = get_client()
+    if client.is_active() and client.get_integration("kafkalite") is None:
+        warnings.warn(
+            "Sentry is set up without kafkalite's integration, so it may get no event when a task or a record fails: "
+            "import KafkaliteIntegration from kafkalite.contrib.sentry, and pass integrations=[KafkaliteIntegration()] "
+            "to sentry_sdk.init()",
+            RuntimeWarning,
+            stacklevel=1,
+        )
 
 
 def _is_written_here(level: int) -> bool:

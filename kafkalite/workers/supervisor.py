@@ -48,7 +48,7 @@ from kafkalite.workers.in_flight import Call
 from kafkalite.workers.lifetime import Lifetime
 from kafkalite.workers.messages import EndsRequest, HistoryRequest, Job, RecordPosition, Request, Turn, TurnRequest
 from kafkalite.workers.process import WorkerProcess
-from kafkalite.workers.reporting import give_up, stand_in
+from kafkalite.workers.reporting import give_up, stand_in, warn_of_missing_sentry_integration
 from kafkalite.workers.slot import PoolStatus, Slot
 from kafkalite.workers.suspects import MAX_CRASHES, SUSPECT_CRASHES, Suspects
 from kafkalite.workers.timeouts import OverdueWorker, Timeout, Verdict, overdue_calls
@@ -142,6 +142,7 @@ class Supervisor:
     def run(self) -> PoolStatus:
         """Run until all workers have exited."""
         try:
+            warn_of_missing_sentry_integration()
             with recording_signals(self._signals):
                 while self._processes() or not all(slot.has_ended for slot in self._slots):
                     self._round()

@@ -2,12 +2,13 @@
 
 import contextlib
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Literal
 
 import rich_click as click
 
 from kafkalite.cli import position
-from kafkalite.cli.app import examples
+from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.options import json_option, require_extra
 from kafkalite.cli.output import print_fields, print_json
 from kafkalite.cli.progress_bar import progress_callback
@@ -61,6 +62,13 @@ def restore(
     The store ends at a commit boundary, and has the group offsets of that moment. A TARGET without a suffix, or with a
     trailing separator, is a directory. An interrupted restore leaves TARGET-unfinished, never a partial TARGET.
     """
+    if "://" not in url and Path(url).exists():
+        raise CommandFailedError(
+            f"{url} is a path, and not the URL of a continuous backup. A snapshot that `kafkalite backup` has written "
+            "is already a store: to restore it, copy it with cp, or with cp -r if it is a directory. For a continuous "
+            "backup in a directory, pass its file:// URL"
+        )
+
     require_extra("kafkalite.backup")
     from kafkalite import backup  # noqa: PLC0415  (it needs the extra)
 

@@ -37,7 +37,7 @@ def tasks() -> None:
 
 
 @tasks.command(cls=ServiceCommand, section="tasks.run", epilog=examples("kafkalite tasks run shop:app --workers 4"))
-@click.argument("app", metavar="MODULE:NAME")
+@click.argument("app", metavar="MODULE:VARIABLE")
 @click.option("-w", "--workers", default=1, show_default=True, metavar="N", help="The number of worker processes.")
 @click.option(
     "--concurrency", default=1, show_default=True, metavar="N", help="How many tasks each worker runs at a time."
@@ -51,13 +51,13 @@ def tasks() -> None:
 def run(app: str, **options: Any) -> None:
     """Run the tasks and the cron schedules of a `Tasks` object, in worker processes.
 
-    MODULE:NAME says where the object is: shop:app is the variable `app` in the module `shop`.
+    MODULE:VARIABLE says where the object is: shop:app is the variable `app` in the module `shop`.
 
     After SIGTERM or Ctrl-C, workers finish their running tasks. A second signal kills them.
     """
     from kafkalite.cli.commands.work import load_handler  # noqa: PLC0415  (the other commands need no pool)
 
-    application: Any = load_handler(app, ".")
+    application: Any = load_handler(app, ".", kind="variable", example="shop:app")
     if isinstance(application, Tasks):
         options["imports"] = [app.partition(":")[0]]
     elif app != "kafkalite.contrib.django:app":

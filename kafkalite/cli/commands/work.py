@@ -250,6 +250,8 @@ def work(
 ) -> None:
     """Pass the records of topics to a Python function, in worker processes that share the partitions.
 
+    To run background tasks instead, use `kafkalite tasks run`.
+
     The function takes a record, or a batch of records with --max-records or --max-wait. When it returns, they count as
     processed. If it raises an exception, they are retried up to --retries times. After SIGTERM or Ctrl-C, workers
     finish their in-flight records.
@@ -353,17 +355,19 @@ def _load_type(name: str, path: str) -> Any:
     return load_handler(name, path)
 
 
-def load_handler(name: str, path: str) -> Callable[[Any], object]:
-    """Return the function that MODULE:FUNCTION names; raises `CommandFailedError`."""
+def load_handler(
+    name: str, path: str, *, kind: str = "function", example: str = "billing:bill"
+) -> Callable[[Any], object]:
+    """Return what MODULE:FUNCTION names; raises `CommandFailedError`. `kind` and `example` are for the messages."""
     module_name, separator, function_name = name.partition(":")
     if not separator or not module_name or not function_name:
-        raise click.UsageError(f"{name!r} is not MODULE:FUNCTION, such as billing:bill")
+        raise click.UsageError(f"{name!r} is not MODULE:{kind.upper()}, such as {example}")
 
     target: Any = _import_module(module_name, Path(path).absolute())
     for attribute in function_name.split("."):
         if not hasattr(target, attribute):
             similar_names = get_close_matches(attribute, dir(target), n=1)
-            hint = f"did you mean {similar_names[0]!r}?" if similar_names else "specify a top-level function"
+            hint = f"did you mean {similar_names[0]!r}?" if similar_names else f"specify a top-level {kind}"
             raise CommandFailedError(f"module {module_name!r} has no {attribute!r}: {hint}")
         target = getattr(target, attribute)
     return target  # type: ignore[no-any-return]  # `run` checks that it can be called

@@ -391,6 +391,7 @@ def unknown_class_fix(tag: Any) -> str:
 def unknown_type_fix(tag: Any) -> str:
     """Return the advice for a union that meets an unknown `type`, which may also be an ordinary field."""
     return (
+        "A newer version of your program may have written it, and then this one needs an upgrade. "
         f"{unknown_class_fix(tag)}. If `type` was a field of the topic's first class, keep that field, and give each "
         "class a Literal field such as `kind`"
     )

@@ -66,7 +66,8 @@ def check_format(topic: str, part: Part, recorded: str, written: str) -> None:
     if not accepts(recorded, written):
         raise TopicSettingsError(
             f"topic {topic!r} has {part}_format={recorded!r}, so its readers could not decode a {part} in the format "
-            f"{written!r}: write {recorded!r}, or allow it with topic.alter({part}_format={written!r})"
+            f"{written!r}: write {recorded!r} by opening the topic with the matching {part}= type, or use another "
+            f"topic. topic.alter({part}_format={written!r}) allows the write, but does not convert the stored records"
         )
 
 

@@ -186,7 +186,7 @@ class TypedSerde(Immutable, Generic[T]):
         reader = codec.untagged_reader
         fields = None if reader is None else reader.untagged_fields(data)
         if reader is None or fields is None:
-            raise failed_read(data, self.name, codec.explain(cause)) from cause
+            raise failed_read(data, self.name, _with_advice(codec.explain(cause))) from cause
         try:
             return reader.decode(data, fields)
         except Exception as error:
@@ -407,3 +407,10 @@ def _holds_not_finite(value: Any) -> bool:
     if isinstance(value, list | tuple):
         return any(map(_holds_not_finite, value))
     return False
+
+
+def _with_advice(reason: str) -> str:
+    """Add the usual fix to the reason for a failed read, if msgspec or Pydantic has reported a missing field."""
+    if reason.startswith(("Object missing required field", "Field required")):
+        return f"{reason}. If the field is new, give it a default, which older records get"
+    return reason

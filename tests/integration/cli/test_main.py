@@ -58,7 +58,10 @@ def test_without_the_extra_it_says_how_to_install_it_and_exits_2(package: str) -
     assert done.stdout == ""
     assert done.stderr.startswith("kafkalite: the command line requires the 'cli' extra (")
     assert package in done.stderr
-    assert done.stderr.endswith("): run pip install '.[cli]' in your kafkalite checkout\n")
+    assert done.stderr.endswith(
+        "): run pip install '.[cli]' in your kafkalite checkout, "
+        "or pip install 'WHEEL_FILE[cli]' if you installed a wheel\n"
+    )
 
 
 def test_another_missing_module_is_a_defect_and_keeps_its_traceback() -> None:

@@ -1,6 +1,7 @@
 """Runs `traced_shop` and `failing_shop` with any interpreter, and checks what they have recorded."""
 
 import json
+import re
 import shutil
 from collections import Counter
 from pathlib import Path
@@ -45,6 +46,13 @@ def check_sentry_events(directory: Path) -> None:
         source = event["tags"].get("kafkalite.task") or event["tags"]["kafkalite.group"]
         user = event.get("user", {}).get("id")
         failures[source, error["type"], user] += 1
+
+        if source == "hang":
+            assert event["fingerprint"] == ["kafkalite", "hang", "TaskTimeoutError"]
+        elif source == "crashing":
+            assert event["fingerprint"] == ["kafkalite", "poison", re.sub(r"\d+", "N", error["value"])]
+        else:
+            assert "fingerprint" not in event
 
         if error["type"] == "LookupError":
             assert error["value"] == (user or "nobody")

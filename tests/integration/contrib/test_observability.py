@@ -1,9 +1,23 @@
 """OpenTelemetry and Sentry, with their real SDKs and real pools."""
 
+import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.integration.contrib.observability_kit import SECRET, ancestry, check_sentry_events, run_program, saved_spans
+
+SENTRY_SHOP = """
+import sentry_sdk
+from kafkalite.contrib.sentry import KafkaliteIntegration
+from kafkalite.tasks import Tasks
+
+sentry_sdk.init(integrations=[{integration}], auto_enabling_integrations=False)
+app = Tasks("shop.klite")
+if __name__ == "__main__":
+    app.run(workers=2, burst=True)
+"""
 
 
 def test_one_trace_passes_through_a_request_a_pool_and_a_task(tmp_path: Path) -> None:
@@ -51,3 +65,15 @@ def test_sentry_gets_one_event_for_each_permanent_failure(tmp_path: Path) -> Non
     run_program(sys.executable, "failing_shop.py", tmp_path, status=1)
 
     check_sentry_events(tmp_path)
+
+
+@pytest.mark.parametrize(("integration", "warning_count"), [("", 1), ("KafkaliteIntegration()", 0)])
+def test_a_pool_warns_once_if_sentry_lacks_the_integration(
+    tmp_path: Path, integration: str, warning_count: int
+) -> None:
+    (tmp_path / "shop.py").write_text(SENTRY_SHOP.format(integration=integration))
+
+    command = [sys.executable, "shop.py"]
+    output = subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, text=True, timeout=120)
+
+    assert output.count("Sentry is set up without kafkalite's integration") == warning_count

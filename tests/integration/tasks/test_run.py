@@ -97,6 +97,9 @@ def test_a_burst_finishes_what_it_can_and_reports_the_rest(shop: Any, tmp_path: 
     assert f"task job {unknown.id} is still READY" in log
     assert f"task shop.hang {hung.id} timed out" in log
     assert "offset" not in log
+    assert f"using the store {shop.app._connection.location}; the application defines 6 tasks" in log
+    assert "failed: WorkerLostError: " in log
+    assert "kafkalite.errors.WorkerLostError" not in log
 
 
 def call_count(directory: Path) -> int:

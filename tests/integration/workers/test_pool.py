@@ -136,6 +136,8 @@ def test_record_that_kills_three_workers_ends_the_group_without_a_dead_letter_to
     fill(store, [b"a", b"bad", b"c"])
     with pytest.raises(WorkerError, match=r"'jobs', partition 0, offset 1 killed its worker 3 times") as raised:
         store.consumer_group("g", "jobs").run(handlers.die_of_bad)
+    assert "a kill from outside, such as kill -9" in str(raised.value)
+    assert "the next run delivers the record again" in str(raised.value)
     assert raised.value.record == ("jobs", 0, 1)
     assert values("began") == ["a", "bad", "bad", "bad"]
     assert committed(store) == [1]

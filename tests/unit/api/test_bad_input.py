@@ -216,7 +216,9 @@ def newer(path: Path) -> bytes:
 def test_a_hard_link_is_refused_with_the_reason(tmp_path: Path) -> None:
     sound(tmp_path / "s.klite")
     (tmp_path / "second.klite").hardlink_to(tmp_path / "s.klite")
-    with pytest.raises(StoreLocationError, match="2 hard links: remove the others, or copy the store"):
+    with pytest.raises(
+        StoreLocationError, match=r"2 hard links: remove the others, or copy the store.*find / -samefile"
+    ):
         kafkalite.connect(tmp_path / "s.klite")
     (tmp_path / "second.klite").unlink()
     sound(tmp_path / "s.klite")

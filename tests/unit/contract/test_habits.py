@@ -1,14 +1,16 @@
-"""Calls that are habitual in confluent-kafka, kafka-python or sqlite3 either work, or name the alternative."""
+"""Calls that are habitual in confluent-kafka, kafka-python, sqlite3 or Celery either work, or name the alternative."""
 
 import re
+from dataclasses import make_dataclass
 from typing import Any
 
 import pytest
 
 import kafkalite
-from kafkalite import Store, aio
+from kafkalite import Store, aio, tasks
 from kafkalite.api.habits import ADVICE
-from kafkalite.errors import SerializationError
+from kafkalite.errors import ConfigError, DeserializationError, SerializationError, TopicSettingsError
+from kafkalite.storage.engine import DEFAULT_TIMEOUT
 from tests.unit.contract.kit import only
 
 both_packages = pytest.mark.parametrize("package", [kafkalite, aio])
@@ -91,9 +93,129 @@ def test_get_of_a_delivery_names_result() -> None:
 
 
 def test_the_advice_names_only_methods_that_exist() -> None:
+    owners = {
+        "kafkalite": kafkalite,
+        "group": kafkalite.ConsumerGroup,
+        "app": tasks.Tasks,
+        "task": tasks.Task,
+        "result": tasks.TaskResult,
+    }
+
     for variable, method in re.findall(r"(\w+)\.(\w+)", str(ADVICE)):
-        class_name = "ConsumerGroup" if variable == "group" else variable.title()
-        assert hasattr(getattr(kafkalite, class_name), method)
+        owner = owners.get(variable) or getattr(kafkalite, variable.title())
+        assert hasattr(owner, method)
+
+
+@pytest.mark.parametrize("class_name", sorted(ADVICE.keys() - {"module"}))
+def test_every_foreign_name_gives_its_advice_and_is_hidden(class_name: str) -> None:
+    classes = [getattr(package, class_name) for package in (kafkalite, aio, tasks) if hasattr(package, class_name)]
+    assert classes
+
+    for owner in classes:
+        for foreign_names, advice in ADVICE[class_name].items():
+            if owner.__module__.startswith("kafkalite.api") and advice.startswith("only the blocking API"):
+                continue
+            for foreign_name in foreign_names:
+                with pytest.raises(AttributeError, match=re.escape(advice)):
+                    getattr(owner, foreign_name)
+                assert foreign_name not in dir(owner)
+
+
+@both_packages
+@pytest.mark.parametrize(
+    ("foreign_name", "ours"),
+    [
+        ("AIOKafkaConsumer", "kafkalite.aio.connect"),
+        ("AIOKafkaProducer", "kafkalite.aio.connect"),
+        ("KafkaException", "KafkaliteError"),
+        ("Error", "KafkaliteError"),
+        ("Tasks", "from kafkalite.tasks import Tasks"),
+    ],
+)
+def test_a_foreign_name_of_the_package_names_ours(package: Any, foreign_name: str, ours: str) -> None:
+    with pytest.raises(AttributeError, match=ours):
+        getattr(package, foreign_name)
+
+
+@only("file")
+@pytest.mark.parametrize(("foreign_name", "ours"), [("on_assign", "on_assigned"), ("on_revoke", "on_revoked")])
+def test_a_foreign_callback_names_ours(store: Store, foreign_name: str, ours: str) -> None:
+    options: dict[str, Any] = {foreign_name: print}
+
+    with pytest.raises(ConfigError, match=f"did you mean '{ours}'"):
+        store.consumer_group("billing", store.topic("orders"), **options)
+
+
+@only("file")
+def test_committing_a_record_shows_the_offsets_to_pass(store: Store) -> None:
+    topic = store.topic("orders")
+    topic.append_many([b"tea", b"milk"])
+
+    with store.consumer_group("billing", topic, enable_auto_commit=False) as group:
+        record: Any = next(iter(group))
+        with pytest.raises(ConfigError) as raised:
+            group.commit(record)
+        group.commit(eval(str(raised.value).partition(" pass ")[2]))
+
+        assert group.committed() == {kafkalite.TopicPartition("orders", 0): 1}
+
+
+@only("file")
+def test_a_negative_start_names_tail(store: Store) -> None:
+    with pytest.raises(ConfigError, match=r"topic\.tail\(3\)"):
+        list(store.topic("orders").read(start=-3))
+
+
+def test_a_timeout_for_connect_says_how_long_it_waits() -> None:
+    options: dict[str, Any] = {"timeout": 5}
+
+    with pytest.raises(ConfigError, match=f"waits up to {DEFAULT_TIMEOUT:g} s for a lock"):
+        kafkalite.connect(":memory:", **options)
+
+
+@pytest.mark.parametrize(("options", "advice"), [({"bind": True}, "takes_context"), ({"cron": 30}, "'*/5 * * * *'")])
+def test_a_wrong_task_option_shows_a_right_one(options: dict[str, Any], advice: str) -> None:
+    with pytest.raises(ConfigError, match=re.escape(advice)):
+        tasks.Tasks(":memory:").task(**options)
+
+
+def test_the_url_of_a_celery_broker_is_quoted_as_it_was_passed() -> None:
+    with pytest.raises(ConfigError, match=r"^'redis://localhost:6379/0' is a URL"):
+        tasks.Tasks("redis://localhost:6379/0").counts()
+
+
+@only("file")
+def test_differing_groups_of_delete_finished_are_shown_as_lists(store: Store) -> None:
+    store.topic("orders", delete_finished=["billing", "mail"])
+
+    with pytest.raises(TopicSettingsError) as raised:
+        store.topic("orders", delete_finished=["parse"])
+
+    assert "has delete_finished=['billing', 'mail'], not ['parse']" in str(raised.value)
+    assert "topic.alter(delete_finished=['parse'])" in str(raised.value)
+
+
+@only("file")
+def test_a_record_of_another_version_names_the_likely_cause(store: Store) -> None:
+    added, done, tagged = (make_dataclass(name, [("title", str)]) for name in ("Added", "Done", "Tagged"))
+    tagged_with_color = make_dataclass("Tagged", [("title", str), ("color", str)])
+    written: Any = added | tagged
+    older: Any = added | done
+    newer: Any = added | tagged_with_color
+    store.topic("events", value=written).append(tagged("tea"))
+
+    with pytest.raises(DeserializationError, match="A newer version of your program may have written it"):
+        list(store.topic("events", value=older).read())
+    with pytest.raises(DeserializationError, match=r"`color`.*If the field is new, give it a default"):
+        list(store.topic("events", value=newer).read())
+
+
+@only("file")
+def test_a_differing_format_says_that_alter_converts_nothing(store: Store) -> None:
+    store.topic("cents", value=int)
+
+    with pytest.raises(TopicSettingsError, match=r"use another topic.*does not convert the stored records"):
+        store.topic("cents", value=str).append("12")
 
 
 def test_a_text_header_is_stored_as_utf_8(store: Store) -> None:

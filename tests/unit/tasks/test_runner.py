@@ -576,3 +576,20 @@ def test_a_worker_defers_the_redelivery_of_a_task_that_it_is_running(app: Tasks)
     assert attempts == [1]
     assert errors_of(result) == []
     assert result.status == "SUCCESSFUL"
+
+
+def test_frequent_checks_of_an_unknown_task_are_not_all_logged(
+    app: Tasks, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    result = declare(app, lambda: 1).enqueue()
+    old_worker = redeployed(app)._runner()
+    caplog.set_level(logging.DEBUG, "kafkalite.tasks")  # This includes the lines over the rate limit.
+
+    for _ in range(10):
+        deliver(old_worker, result)
+        manual_clock.advance(1)
+    assert caplog.text.count("cannot run here now") == 2
+
+    manual_clock.advance(60)
+    deliver(old_worker, result)
+    assert caplog.text.count("cannot run here now") == 3

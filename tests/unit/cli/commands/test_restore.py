@@ -47,3 +47,15 @@ def test_the_settings_of_a_file_do_not_prevent_a_backup_to_a_path(run: Run, orde
     (tmp_path / "k.toml").write_text('[backup]\nfollow = true\nretention = "30d"\n')
     assert run("backup", orders, tmp_path / "copy.klite", "--config-file", tmp_path / "k.toml").exit_code == 0
     assert run("backup", orders, tmp_path / "other.klite", "--follow").exit_code == 2
+
+
+def test_a_snapshot_is_recognized_without_the_extra(
+    run: Run, orders: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("backup", orders, tmp_path / "backup.klite")
+    monkeypatch.setattr("kafkalite.cli.commands.restore.require_extra", pytest.fail)
+
+    done = run("restore", tmp_path / "backup.klite", tmp_path / "new.klite")
+
+    assert done.exit_code == 1
+    assert "is already a store: to restore it, copy it with cp" in " ".join(done.stderr.split())

@@ -89,3 +89,18 @@ def test_cancel_says_why_it_has_no_effect(run: Run, path: Path, ids: dict[str, s
     assert command.exit_code == 1
     assert f"{ids['good']} was not canceled: it has already finished" in command.stderr
     assert f"{ids['canceled']} was not canceled: it was already canceled" in command.stderr
+
+
+@pytest.mark.parametrize("command", ["worker", "beat", "tasks worker", "tasks beat"])
+def test_the_commands_of_celery_point_to_tasks_run(run: Run, command: str) -> None:
+    done = run(*command.split())
+
+    assert done.exit_code == 2
+    assert "'kafkalite tasks run' runs background tasks" in " ".join(done.stderr.split())
+
+
+def test_a_module_without_a_variable_is_refused_with_an_example(run: Run) -> None:
+    done = run("tasks", "run", "shop")
+
+    assert done.exit_code == 2
+    assert "is not MODULE:VARIABLE, such as shop:app" in " ".join(done.stderr.split())
