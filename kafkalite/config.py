@@ -236,7 +236,7 @@ _ROWS: Final = (
             "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days).",
             broker_name="log.retention.ms", is_public=True, is_mirrored=True),
     Setting("topic", "retention_bytes", int, -1, (-INT64_MAX - 1, INT64_MAX),
-            "The size to which each partition is limited, including its key index. The oldest batches are removed as "
+            "How much of each partition is kept, including its key index. The oldest batches are removed as "
             "long as at least this many bytes remain; -1 keeps all.",
             broker_name="log.retention.bytes", is_public=True, is_mirrored=True),
     Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete", "delete,compact", ""),
@@ -339,7 +339,7 @@ _ROWS: Final = (
             "How keys are mapped to partitions: the same way as in Kafka's Java client."),
     Setting("producer", "acks", str | int, "all", ("all", "-1", "1", "0", -1, 1, 0),
             "When the delivery of a record is complete. With `'all'`, -1 or 1, it completes once the record is "
-            "committed. With 0, it does not wait for the commit."),
+            "committed; on Apache Kafka, 1 waits only for the leader. With 0, it does not wait for the commit."),
     Setting("group", "auto_offset_reset", str, "earliest", ("earliest", "latest", "error"),
             "Where a group starts in a partition without a committed offset (Kafka's default is latest)."),
     Setting("group", "enable_auto_commit", bool, True, (),

@@ -59,7 +59,7 @@ def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> d
     "--name",
     default="",
     help="A name for this mirror, which must stay the same in every run. If several sources are copies of the same "
-    "store, give each of their mirrors a different name.",
+    "store, give each of their mirrors a different name. A mirror with a name copies no group offsets.",
 )
 @click.option(
     "--sync-settings", is_flag=True, help="Also change the settings and partition counts of topics that exist in TO."

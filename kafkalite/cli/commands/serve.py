@@ -122,7 +122,7 @@ def serve(
     deleted when it stops, and `-c` takes store settings as well as server settings.
 
     When everything is ready, standard output gets one line of JSON, with `bootstrap`, `path`, `registry` and `metrics`.
-    `registry` and `metrics` are null if they are not served.
+    Whatever is not served is null, as `bootstrap` and `path` are if STORE is a kafka:// URL.
 
     If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
     Listening on a non-loopback address requires users and TLS.

@@ -102,8 +102,8 @@ def create(
 def list_(store: str, *, match: str, as_json: bool) -> None:
     """List the topics of a store, with their partition and record counts, and their disk space.
 
-    The disk space of the whole store is printed after the list, as in `kafkalite info`. If the output is piped, it goes
-    to standard error.
+    The disk space of the whole store is printed after the list, as in `kafkalite info`. If the output is piped, that
+    line goes to standard error.
 
     On Apache Kafka, and for a local store with very many batches, offsets are counted instead of records. Apache Kafka
     reports no sizes.
