@@ -108,7 +108,7 @@ def test_original_partition_count_conflicts_with_a_grown_topic(store: Store) -> 
 def test_first_explicit_partition_count_wins(store: Store, count: int) -> None:
     store.topic("t")
     store.topic("t", partitions=count)
-    with pytest.raises(TopicSettingsError, match=rf"has {count} partitions, not 4: .* topic.alter\(partitions=4\)"):
+    with pytest.raises(TopicSettingsError, match=rf"has {count} partitions?, not 4: .* topic.alter\(partitions=4\)"):
         store.topic("t", partitions=4)
 
 
