@@ -53,6 +53,7 @@ DOCUMENTED = {
     "file-phone": ("topics", "records"),
     "server-light": ("overview",),
 }
+TWO_LINES_PX = 48
 CANCELED = sum(value["dep_delay"] is None for value in values())
 
 
@@ -149,6 +150,9 @@ def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
         expect(page.get_by_label("Text", exact=True)).to_have_value('"dest": "hnl"')
         cells = [json.dumps(flight[name]) for flight in to_honolulu for name in ("carrier", "origin", "dep_delay")]
         expect(page.locator("td.cell")).to_have_text(cells)
+        if site.view != "phone":
+            heights = page.locator("td.hit").evaluate_all("(cells) => cells.map((cell) => cell.offsetHeight)")
+            assert max(heights) < TWO_LINES_PX
         site.picture(page, "records")
 
 
