@@ -16,15 +16,8 @@ import xxhash
 import zstandard
 
 hash64 = xxhash.xxh3_64_intdigest
-BATCH_KIND = 1
-END_KIND = 2
-COMMIT = 1
-RELOCATED = 2
-MUST_UNDERSTAND = 128
-LOG_APPEND_TIME = 8
-CONTROL = 32
-NATIVE = 107
-ZSTD = 4
+BATCH_KIND, END_KIND, COMMIT, RELOCATED, MUST_UNDERSTAND = 1, 2, 1, 2, 128
+LOG_APPEND_TIME, CONTROL, NATIVE, ZSTD = 8, 32, 107, 4
 UNKNOWN = 2**32  # The segment number of a range without a header. It is higher than any real one.
 Boundary = tuple[int, int]  # A position (segment number << 32 | byte), and the chain of checksums there.
 
@@ -177,12 +170,8 @@ def kafka_records(data: bytes, count: int) -> Iterator[tuple[Any, ...]]:
         return None if (size := varint()) < 0 else stream.read(size)
 
     for _ in range(count):
-        _length = varint()
-        _attributes = stream.read(1)
-        timestamp = varint()
-        offset = varint()
-        key = blob()
-        value = blob()
+        _length, _attributes = varint(), stream.read(1)
+        timestamp, offset, key, value = varint(), varint(), blob(), blob()
         yield offset, timestamp, key, value, tuple([((blob() or b"").decode(), blob()) for _ in range(varint())])
 
 
