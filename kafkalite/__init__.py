@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 from kafkalite import errors
 from kafkalite import extras as _extras
+from kafkalite import habits as _habits
 from kafkalite import subinterpreters as _subinterpreters  # noqa: F401  (it refuses a second interpreter)
-from kafkalite.api import habits as _habits
 from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,

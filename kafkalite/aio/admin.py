@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 from kafkalite.aio.forwarding import in_thread
 from kafkalite.api import admin as sync
-from kafkalite.api.habits import AnswersHabits
+from kafkalite.habits import AnswersHabits
 from kafkalite.system.loop.threads import MAINTENANCE
 
 if TYPE_CHECKING:

@@ -23,9 +23,9 @@ from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.backend import Subscription
 from kafkalite.errors import noted_on
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, TopicPartition
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import Deadline, check_timeout

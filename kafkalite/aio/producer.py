@@ -30,12 +30,12 @@ from kafkalite.aio.task_sends import WaitingSend, take_errors_once_handled
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import Delivery, PendingBatch
 from kafkalite.common import calls
 from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy

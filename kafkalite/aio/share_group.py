@@ -20,9 +20,9 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.common import calls
 from kafkalite.errors import ClosedError, noted_on
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, ShareRecord
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import check_timeout

@@ -29,13 +29,13 @@ from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api import topic as sync_topic
 from kafkalite.api.groups.subscription import given_group_settings, subscription
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
+from kafkalite.habits import AnswersHabits
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Position, Progress, Raw, Record, Until
 from kafkalite.reports import BackupReport, CheckReport, CompactReport

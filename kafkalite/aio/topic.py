@@ -18,13 +18,13 @@ from kafkalite.aio.forwarding import as_lookup, in_own_thread, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
+from kafkalite.habits import AnswersHabits
 from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.scalars import accepts_numpy

@@ -21,12 +21,12 @@ from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.backend import Commit
 from kafkalite.errors import ConfigError, TransactionStateError, noted_on
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.loop.batching import BatchQueue

@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
 from kafkalite import config as config_table
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.common.offsets import check_offset, check_partition
 from kafkalite.common.topic_state import check_name
 from kafkalite.config import GroupConfigSettings
 from kafkalite.errors import ConfigError
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, TopicPartition
 from kafkalite.system import lifecycle
 

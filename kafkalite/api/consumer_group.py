@@ -47,7 +47,6 @@ from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.subscription import CHOICES, check_topics
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.handlers import Handler, HandlerWithLifespan, TxHandler, TxHandlerWithLifespan
 from kafkalite.api.options import BatchPoolOptions, PoolOptions
@@ -82,6 +81,7 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
+from kafkalite.habits import AnswersHabits
 from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, TopicPartition
 from kafkalite.noop import do_nothing, never

@@ -30,7 +30,6 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, Unpack, overload
 
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.topic import Topic, encoder_of
@@ -71,6 +70,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.habits import AnswersHabits
 from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
 from kafkalite.scalars import plain

@@ -22,7 +22,6 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.subscription import check_dead_letter
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Owner
 from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, expires_within
 from kafkalite.api.topic import Topic
@@ -40,6 +39,7 @@ from kafkalite.common.backoff import Backoff
 from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy

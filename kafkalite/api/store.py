@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from kafkalite import config as config_table
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.positions import open_reader
@@ -30,6 +29,7 @@ from kafkalite.common.topic_state import TopicState, check_name, check_partition
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import BatchSerde, Serde, recorded, resolve, resolve_key
+from kafkalite.habits import AnswersHabits
 from kafkalite.local.files import local_engine
 from kafkalite.log import plural
 from kafkalite.model import Durability, Position, Raw, Record, Until

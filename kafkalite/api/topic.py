@@ -30,7 +30,6 @@ from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
 from kafkalite.api.display import Tail
 from kafkalite.api.following import Follower, follow_indexed_key
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader
 from kafkalite.api.positions import (
@@ -61,6 +60,7 @@ from kafkalite.errors import (
 )
 from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
+from kafkalite.habits import AnswersHabits
 from kafkalite.local.files import local_engine
 from kafkalite.log import plural
 from kafkalite.model import (

@@ -29,7 +29,6 @@ from types import TracebackType
 from typing import Any, Final, Protocol, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.batches import decode_records
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic, transaction_encoder_of
@@ -65,6 +64,7 @@ from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.budget import header_count
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
+from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.noop import never
 from kafkalite.storage.journal.frame import MAX_OVERHEAD

@@ -23,10 +23,10 @@ from typing import (
 
 import kafkalite
 from kafkalite import Store
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.api.handle import refusing_writes
 from kafkalite.config import ConfigMapping, without_login
 from kafkalite.errors import ConfigError
+from kafkalite.habits import AnswersHabits
 from kafkalite.log import plural
 from kafkalite.tasks.connection import Connection
 from kafkalite.tasks.context import TaskContext

@@ -10,8 +10,8 @@ from typing import (
     TypeVar,
 )
 
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.errors import KafkaTimeoutError, TaskFailedError, TaskNotFoundError
+from kafkalite.habits import AnswersHabits
 from kafkalite.log import log_text
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import READS, DedicatedThread

@@ -19,8 +19,8 @@ from typing import (
 
 import kafkalite
 from kafkalite import Backoff, Transaction, interrupts
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.errors import ConfigError
+from kafkalite.habits import AnswersHabits
 from kafkalite.tasks.context import TaskContext, task_transactions
 from kafkalite.tasks.decorators import call_opaque
 from kafkalite.tasks.options import check_options, is_async_transaction

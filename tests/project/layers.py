@@ -23,7 +23,7 @@ from typing import Final
 PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
-    "accelerator errors noop scalars version",
+    "accelerator errors habits noop scalars version",
     "interrupts subinterpreters",
     "model log stats",
     "config extras interpreter",
@@ -60,6 +60,7 @@ PUBLIC: Final = (
     "reports",
     "stats",
     "formats",
+    "habits",
     "log",
     "extras",
     "interceptors",

@@ -16,7 +16,6 @@ from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
-from kafkalite.api.habits import AnswersHabits
 from kafkalite.backend import Backend, Commit
 from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import Append
@@ -24,6 +23,7 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.native import NO_HEADERS
+from kafkalite.habits import AnswersHabits
 from kafkalite.log import rarely
 from kafkalite.model import OffsetRanges, Record, RecordMetadata
 from kafkalite.scalars import plain
