@@ -40,7 +40,7 @@ def test_the_listed_modules_exist() -> None:
 
 
 def test_every_name_in_the_reference_is_in_a_public_module() -> None:
-    reference = "\n".join(page.read_text() for page in DOCS.glob("reference/*.md"))
+    reference = "\n".join(page.read_text() for page in DOCS.glob("reference/**/*.md"))
     names = set(HEADING.findall(reference)) - PUBLIC_MODULES
 
     assert "kafkalite.reports.CheckReport" in names
