@@ -165,7 +165,8 @@ def test_each_lost_marker_is_reported_and_commits_only_with_evidence(
     outcomes[number] &= has_header or version == 2 or not is_cleaned
     assert readable(path)[0] == [*(b"%d" % index for index in range(3) if outcomes[index]), b"last"]
     (problem,) = (text for text in report.problems if "'first'" in text)
-    assert f"offsets {2 * number} to {2 * number}; it {'was' if outcomes[number] else 'is not'}" in problem
+    verdict = "was committed" if outcomes[number] else "is not known to be committed"
+    assert f"offsets {2 * number} to {2 * number}; the transaction {verdict}" in problem
 
 
 def test_no_damaged_byte_of_a_moved_abort_marker_commits(path: Path, version: int) -> None:
