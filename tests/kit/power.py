@@ -467,13 +467,14 @@ class Machine:
     def _open_file(self, path: Path, *, create: bool | FileAccess = False, **options: Any) -> int:
         with self._lock:
             name = self._name(path)
-            is_new = create and name is not None and not path.exists()
+            is_new = create and not path.exists()
             fd: int = self._real["open_file"](path, create=create, **options)
-            if is_new and name is not None:
+            if is_new:
                 status = os.fstat(fd)
-                # The file system may have reused the inode of a removed file.
+                # The file system may have reused the inode of a removed file, also for a derived one.
                 self._inodes.pop((status.st_dev, status.st_ino), None)
-                self._record(Change("create", self._inode(status), name=name))
+                if name is not None:
+                    self._record(Change("create", self._inode(status), name=name))
             return fd
 
     def _write(self, fd: int, buffers: Sequence[bytes | memoryview], position: int, size: int) -> None:

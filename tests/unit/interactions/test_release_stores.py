@@ -53,6 +53,13 @@ CHECKSUMS = {
 }
 """The SHA-256 of each file, oldest release first. Add lines, and never change one."""
 VERSIONS = [name.removesuffix(".tar.xz") for name in CHECKSUMS if name.endswith(".tar.xz")]
+COMPACTED_ONLY_IN_CLOSED = {
+    ("0.1.0-3", "file"): (
+        "_sql-totals-399a65bde336: records",
+        "0 0 1357041600000 b'checkpoint' sha256:0a6db13ea1ee795d",
+    ),
+}
+"""A JSON file describes the closed store. There, the cleaner has removed these records, which the killed copy has."""
 NEVER_WRITTEN = {"ShareGroupMemberMetadata"}
 """Kafka's internal records that kafkalite can decode, but does not append to a journal."""
 FORMAT = Path(__file__).parents[3] / "docs" / "format.md"
@@ -113,8 +120,13 @@ def test_a_store_has_what_its_release_read(
     for file in list(tmp_path.rglob(deleted)):
         file.unlink()
     expected = json.loads((RELEASES / f"{version}-{layout}.json").read_bytes())
+    if state == "killed" and (version, layout) in COMPACTED_ONLY_IN_CLOSED:
+        name, first_record = COMPACTED_ONLY_IN_CLOSED[version, layout]
+        expected[name].insert(0, first_record)
+
     store = open_store(path, create=False)
     actual = contents(store)
+
     assert {name: actual.get(name) for name in expected} == expected
     assert store.topics() == [name.removesuffix(": records") for name in expected if name.endswith(": records")]
 
