@@ -6,6 +6,7 @@ The pool retries the failing record, and redelivers the crashing one to another 
 letter topic. Order is preserved within each partition.
 """
 
+import logging
 import os
 import tempfile
 from pathlib import Path
@@ -31,6 +32,9 @@ def resize(record: "kafkalite.Record[bytes, int]") -> None:
 
 def main() -> None:
     """Fill the topic, run the pool, and print what it did."""
+    # The failures are intended. Remove this line to see how the pool reports them.
+    logging.getLogger("kafkalite").addHandler(logging.NullHandler())
+
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory) / "pictures.klite"
         os.environ[STORE_VARIABLE] = str(path)  # The workers inherit the environment.

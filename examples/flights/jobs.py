@@ -41,7 +41,8 @@ def work(path: Path, flights: Sequence[int]) -> Worked:
 
         started = perf_counter()
         # With `burst`, this returns once no task is due or waits for a retry. Each worker calls `begin` first.
-        # The failures are intended, so the workers do not log them.
+        # The failures are intended, so neither the pool nor its workers log them.
+        logging.getLogger("kafkalite").addHandler(logging.NullHandler())
         app.run(workers=WORKERS, burst=True, begin=logging.disable)
         seconds = perf_counter() - started
 
