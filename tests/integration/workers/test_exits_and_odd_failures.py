@@ -32,19 +32,20 @@ def test_several_tasks_exit_at_once(store: kafkalite.Store, caplog: pytest.LogCa
 
 
 def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
+    twice = "failed 2 times, most recently"
     expected = {
-        b"thread": "by exceeding job_timeout=0.2 s",  # Its thread continues, so the worker is replaced.
-        b"suppress": "a timeout after job_timeout=0.2 s",
-        b"cancel": "CancelledError",
-        b"unprintable": "UnprintableError",
-        b"never": "DoNotRetry: declined; KeyError: 'x'",
-        b"later": "RetryAfter: 0.02 s; RetryAfter: 0.07 s",
+        b"thread": f"{twice} by exceeding job_timeout=0.2 s",  # Its thread continues, so the worker is replaced.
+        b"suppress": f"{twice} with a timeout after job_timeout=0.2 s",
+        b"cancel": f"{twice} with CancelledError",
+        b"unprintable": f"{twice} with UnprintableError",
+        b"never": "failed once with DoNotRetry: declined; KeyError: 'x'",
+        b"later": f"{twice} with RetryAfter: 0.02 s; RetryAfter: 0.07 s",
     }
     fill(store, *([value] for value in expected))
+
     status = run(store, handlers.fails_oddly, is_queue=False, attempts=2, concurrency=6, job_timeout=0.2)
-    assert {
-        value: text.partition("recently ")[2].removeprefix("with ") for value, text in letters(store).items()
-    } == expected
+
+    assert letters(store) == expected
     assert values("began").count("never") == 1
     assert status.restarts == 2  # one for each attempt that has left a thread
     assert "Stack (most recent call last):\n" in caplog.text
