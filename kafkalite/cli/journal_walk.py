@@ -70,7 +70,7 @@ class OpenJournal:
         likely_numbers = [*sorted(missing), max(numbers, default=0) + 1]
 
         self._headless: list[Extent] = []
-        """The extents without a valid header, once for each segment number that they may have."""
+        """The extents without a valid header. Each is listed under every segment number that it may have."""
         for extent in extents:
             if not extent.header:
                 candidates = likely_numbers if extent.number == segment.UNKNOWN else [extent.number]

@@ -10,9 +10,17 @@ import kafkalite
 from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, store_argument
-from kafkalite.cli.output import print_fields, print_heading, print_json, print_line, print_message, print_table, size
+from kafkalite.cli.output import (
+    plural,
+    print_fields,
+    print_heading,
+    print_json,
+    print_line,
+    print_message,
+    print_table,
+    size,
+)
 from kafkalite.cli.progress_bar import progress_callback
-from kafkalite.log import plural
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.reports import CheckReport
 

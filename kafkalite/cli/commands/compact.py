@@ -6,9 +6,8 @@ from kafkalite.cli import disk_report
 from kafkalite.cli.app import examples, fail
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
-from kafkalite.cli.output import print_fields, print_json, print_message, size
+from kafkalite.cli.output import plural, print_fields, print_json, print_message, size
 from kafkalite.cli.progress_bar import progress_callback
-from kafkalite.log import plural
 
 
 @click.command(
