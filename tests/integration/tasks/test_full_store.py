@@ -51,7 +51,9 @@ def test_the_oldest_successful_results_make_room(site: Site, target: str) -> Non
         results[0].get(0)
 
 
-def test_sigterm_ends_a_pool_whose_result_does_not_fit(site: Site, target: str) -> None:
+def test_sigterm_ends_a_pool_whose_result_does_not_fit(
+    site: Site, target: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     result = site.jobs.block.enqueue(10 * RESULT_BYTES)
     pool = site.start_pool(target)
     site.wait_for_call(result)
@@ -65,6 +67,8 @@ def test_sigterm_ends_a_pool_whose_result_does_not_fit(site: Site, target: str) 
     wait_for_log(pool, "it will run again")
 
     site.store.delete_topic("ballast")
+    # A server has had no room to end the task's lease either, so the next pool waits until that has expired.
+    monkeypatch.delenv("JOBS_LONG_LEASES")
     site.start_pool(target)
 
     assert len(result.get(PATIENCE_S)) == 10 * RESULT_BYTES

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.workers.timeouts import GRACE_SECONDS
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.unit.tasks.kit import declare, errors_of
@@ -89,7 +90,8 @@ def test_a_burst_finishes_what_it_can_and_reports_the_rest(shop: Any, tmp_path: 
     shop.chain.enqueue(2)
     shop.chain.using(run_after=timedelta(days=1)).enqueue(0)
     with pool(tmp_path, "--burst", "-w", "2", "--concurrency", concurrency) as command:
-        command.succeed()
+        # If another task shares the worker in which `hang` holds the GIL, the kill waits for the whole grace period.
+        command.succeed(timeout=GRACE_SECONDS + procs.PATIENCE_S)
     log = "\n".join(command.complaints)
     assert shop.app.task_store.counts() == {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 3, "FAILED": 2}, log
     assert errors_of(hung)[-1] == "TaskTimeoutError"
