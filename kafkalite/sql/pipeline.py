@@ -16,7 +16,6 @@ A chunk changes the state only if all of it succeeds. If it fails, each half is 
 found.
 """
 
-import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from operator import itemgetter
@@ -50,7 +49,6 @@ T = TypeVar("T")
 
 log: Final = get_logger("kafkalite.sql")
 rarely: Final = RepeatedLog("kafkalite.sql")
-log.addHandler(logging.NullHandler())
 
 Types = dict[str, dict[str, str]]
 """The column types of a query, by topic."""
