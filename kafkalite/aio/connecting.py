@@ -39,7 +39,7 @@ def connect(
         durability: With "commit", the default for a new store, records are on disk before they are acknowledged or
             visible. With "interval", a process crash loses nothing, and a power failure loses at most the last
             `flush_interval_ms`. With "none", the store is flushed on close. `None` accepts the store's setting.
-        create: Whether to create the file or directory if it does not exist.
+        create: Whether to create the file or directory if it does not exist, along with any missing parent directories.
         read_only: Whether to reject writes through this handle. Ignored for ":memory:". A closed store that this
             user may only read is opened that way in any case.
         config: Store settings by their dotted Kafka names. For `kafka://`, the connection settings instead, such as
