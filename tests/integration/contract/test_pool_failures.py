@@ -182,8 +182,10 @@ def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
     fill(store, *partitions)
     workers = "2" if handler == "blocking" else "1"
     start = partial(work, handler, is_queue, "--burst", "--dead-letter", "dead", "--workers", workers)
+    # With concurrency, a job gets a spare delivery after its five attempts, in which it runs alone.
+    max_kills = 6 if is_queue and handler == "concurrent" else 5
 
-    restart(start, limit=6).succeed()
+    restart(start, limit=max_kills + 1).succeed()
 
     assert list(letters(store)) == [b"killer"]
     assert set(values("handled")) == {value.decode() for value in chain.from_iterable(partitions)} - {"killer"}

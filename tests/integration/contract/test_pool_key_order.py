@@ -48,7 +48,8 @@ def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_p
         offset = committed(store, group)
 
         (tmp_path / "release").touch()
-        until(lambda: committed(store, group) == len(others) + 4)
+        # On a Kafka cluster, `append_many` ends with a transaction marker, which a later commit passes too.
+        until(lambda: (committed(store, group) or 0) >= len(others) + 4)
 
     assert offset == 1
     assert "third" not in began

@@ -86,6 +86,9 @@ def test_a_worker_runs_its_recalled_jobs_once(
 def test_other_jobs_run_beside_one_that_was_interrupted_twice(
     store: kafkalite.Store, target: str, is_queue: bool, handler: str
 ) -> None:
+    if handler == "blocking" and not is_queue and target.startswith("kafka://"):
+        pytest.skip("the worker that joins first can get both partitions, and keeps them until its call returns")
+
     jobs = fill(store, [b"long"], [])
     for count in (1, 2):
         with work(target, handler, is_queue) as pool:
