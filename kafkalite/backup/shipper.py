@@ -206,6 +206,10 @@ class Shipper:
         last_written = last_intact or archive.first_intact(bucket, LOG, reversed(bucket.sizes(LOG)))
         if last_written is not None:
             self._refuse_foreign(last_written)
+            if self.is_untried:
+                # A restored store or a new leader has no upload state, but may have commits since that last object.
+                self._complete_ms = min(self._complete_ms, last_written.time_ms)
+                self._write_upload_state()
         bucket.check_conditional_writes()
 
         head_name = name_of(LOG, last_number)

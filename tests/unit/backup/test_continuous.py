@@ -312,6 +312,27 @@ def test_lag_is_visible_without_an_uploader(site: Site, manual_clock: ManualCloc
     assert lag() == []
 
 
+def test_lag_includes_the_commits_from_before_a_takeover(site: Site, manual_clock: ManualClock) -> None:
+    """A restored store, a new leader and a store whose uploader was released have no record of the last upload."""
+
+    def refuse_log_objects(request: str) -> None:
+        if "put log/" in request:
+            raise BackupError("unreachable")
+
+    previous_uploader = site.uploader()
+    previous_uploader.sync()
+    previous_uploader.release()
+    manual_clock.advance(10)
+    site.append()
+    manual_clock.advance(30)
+
+    with hooked(refuse_log_objects), pytest.raises(BackupError):
+        site.uploader().sync()
+
+    # The missing commit is 30 s old, and the last upload 40 s.
+    assert site.store.admin.stats().backup_lag_seconds == pytest.approx(40, abs=0.1)
+
+
 def test_an_idle_store_makes_one_request_per_hour(site: Site, manual_clock: ManualClock) -> None:
     uploader = site.uploader()
     requests = []
