@@ -24,6 +24,9 @@ from tests.unit.workers.kit import fill
 
 __all__ = ["_event_directory"]  # fixtures
 pytestmark = blocking_only("asyncio has no `run`")
+needs_process_list = pytest.mark.skipif(
+    "MACOS_LIKE" in os.environ, reason="the emulation of macOS hides /proc, without which Linux's `ps` does not work"
+)
 
 
 @pytest.fixture(autouse=True)
@@ -110,6 +113,7 @@ def test_at_most_as_many_old_workers_remain_as_there_are_workers(store: kafkalit
 
 
 @only("file")
+@needs_process_list
 @pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
 def test_a_timeout_ends_the_threads_and_subprocesses_before_the_retry(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, handler: Any
@@ -165,6 +169,7 @@ def test_a_task_of_an_attempt_that_blocks_the_loop_fails_only_that_attempt(
 
 
 @only("file")
+@needs_process_list
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a process cannot be found once its parent has exited")
 def test_a_crash_in_the_grace_period_ends_the_overdue_subprocess(
     store: kafkalite.Store, tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import mmap
 import random
 from collections.abc import Callable
 from itertools import count, islice
@@ -26,6 +27,9 @@ from tests.unit.storage.tombstones_kit import (
 )
 
 pytestmark = pytest.mark.slow
+
+PAGE_FACTOR = mmap.PAGESIZE // 4096
+"""Each scattered key changes a page of the index. With larger pages, as on macOS, fewer keys fit into one commit."""
 
 
 @pytest.fixture
@@ -70,8 +74,7 @@ def test_scattered_keys_of_a_large_key_index_are_deleted(store: Store) -> None:
     keys = [record.key for record in table.read()]
     random.Random(1).shuffle(keys)
 
-    for start in range(0, len(keys) * 3 // 4, 50):
-        table.append_many([None] * 50, keys=keys[start : start + 50])
+    delete_keys(store, keys[: len(keys) * 3 // 4], 50 // PAGE_FACTOR)
 
     table.append(VALUE, key=b"new")
 
@@ -143,7 +146,7 @@ def test_a_store_that_its_key_index_fills_can_be_emptied(store: Store, path: Pat
     keys = fill_with_scattered_keys(store)
 
     with bounded(path):
-        delete_keys(store, keys, 100)
+        delete_keys(store, keys, 100 // PAGE_FACTOR)
         store.compact()
         manual_clock.jump(2)
         store.compact()

@@ -1,6 +1,7 @@
 """The index's map grows under every kind of write, and a failure to grow loses nothing."""
 
 import contextlib
+import mmap
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -66,12 +67,17 @@ def keys_of(store: kafkalite.Store) -> list[bytes | None]:
 
 @pytest.mark.usefixtures("no_headroom")
 def test_one_commit_may_be_many_times_as_large_as_the_map(path: Path) -> None:
+    # An empty index is larger with larger pages, as on macOS.
+    key_count = len(KEYS) * mmap.PAGESIZE // 4096
+    keys = [b"%0100d" % number for number in range(key_count)]
     with kafkalite.connect(path, durability="none") as store:
         topic = store.topic("t", partitions=300, key_index=True)
         before = map_size(store)
-        topic.append_many(KEYS, keys=KEYS)
+
+        topic.append_many(keys, keys=keys)
+
         assert map_size(store) >= 4 * before
-        assert keys_of(store) == KEYS
+        assert keys_of(store) == keys
         assert store.check().ok
 
 
