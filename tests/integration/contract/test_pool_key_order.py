@@ -49,7 +49,8 @@ def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_p
 
         (tmp_path / "release").touch()
         # On a Kafka cluster, `append_many` ends with a transaction marker, which a later commit passes too.
-        until(lambda: (committed(store, group) or 0) >= len(others) + 4)
+        record_count = len(others) + 4
+        until(lambda: committed(store, group) in (record_count, record_count + 1))
 
     assert offset == 1
     assert "third" not in began

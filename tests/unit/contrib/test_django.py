@@ -730,10 +730,12 @@ def test_an_invalid_option_is_named() -> None:
 def test_the_system_check_warns_of_a_relative_path_and_opens_nothing(tmp_path: Path) -> None:
     for location in ("a.klite", tmp_path / "a.klite", "kafka://localhost:1", ":memory:"):
         with configured(tasks_setting(location)):
-            # Once a test has imported both Django's tasks and their backport, each of them runs the check.
-            message_ids = {message.id for message in checks.run_checks()}
+            message_ids = [message.id for message in checks.run_checks()]
 
-        assert message_ids == ({"kafkalite.W001"} if location == "a.klite" else set())
+        # Once a test has imported both Django's tasks and their backport, each of them runs the check.
+        task_checks = [check for check in checks.registry.registry.get_checks() if check.__name__ == "check_tasks"]
+        assert task_checks
+        assert message_ids == (["kafkalite.W001"] * len(task_checks) if location == "a.klite" else [])
     assert not list(tmp_path.iterdir())
 
 
