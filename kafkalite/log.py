@@ -14,7 +14,9 @@ open. Nothing here takes a lock, because of signal handlers and forks: a race on
 import atexit
 import contextlib
 import re
+import sys
 import threading
+import warnings
 from collections.abc import Iterator
 from functools import cache, partialmethod
 from time import monotonic
@@ -155,6 +157,22 @@ def _add_null_handler() -> "logging.Handler":
 def end_silence() -> None:
     """From now on, let `logging` print warnings and errors on standard error if it finds no handler for them."""
     log().removeHandler(_add_null_handler())
+
+
+def warn_caller(message: str) -> None:
+    """Issue a `RuntimeWarning` that points to the line of the application that has called kafkalite.
+
+    A helper thread of the asyncio API has no such line on its stack. There, the warning points to kafkalite's own.
+    """
+    import traceback  # noqa: PLC0415  (slow to import)
+
+    stacklevel = 2
+    for level, (frame, _line) in enumerate(traceback.walk_stack(sys._getframe(1)), start=2):
+        package, _, _ = str(frame.f_globals.get("__name__")).partition(".")
+        if package != "kafkalite" and package not in sys.stdlib_module_names:
+            stacklevel = level
+            break
+    warnings.warn(message, RuntimeWarning, stacklevel=stacklevel)
 
 
 class Outage:

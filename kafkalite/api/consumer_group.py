@@ -32,7 +32,6 @@ handler's `close()` is deferred while a call is running. So that it need not wai
 
 import contextlib
 import threading
-import warnings
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
@@ -82,7 +81,7 @@ from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.habits import AnswersHabits
-from kafkalite.log import Outage, rarely
+from kafkalite.log import Outage, rarely, warn_caller
 from kafkalite.model import Record, TopicPartition
 from kafkalite.noop import do_nothing, never
 from kafkalite.scalars import accepts_numpy
@@ -803,14 +802,12 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             return
 
         if batch.commit_count == MAX_COMMITS_OF_A_BATCH and len(batch.offsets) > 1:
-            message = (
+            warn_caller(
                 f"group {self.group_id!r} keeps committing the same {len(batch.offsets)} records. A commit or a "
                 "transaction covers all records that poll() or batches() has returned, so a crash would lose those "
                 "that are not processed yet. Commit once after the last record of each batch, or iterate with "
                 "`for record in group`, where a commit covers only the records so far"
             )
-            # The number of frames up to the user's call varies, so the warning is attributed to this line.
-            warnings.warn(message, RuntimeWarning, stacklevel=1)
 
     def _refuse_transaction(self, call: str) -> None:
         if self._transaction_member is not None:

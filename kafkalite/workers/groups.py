@@ -10,7 +10,6 @@ This module uses two acknowledgements that Kafka lacks. RETURN makes a record av
 EXCUSE leaves it locked, but the delivery does not count if its owner dies or the lock expires.
 """
 
-import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
@@ -36,7 +35,7 @@ from kafkalite.errors import (
     WorkerError,
 )
 from kafkalite.formats.records.dead_letter import with_traceback
-from kafkalite.log import log
+from kafkalite.log import log, warn_caller
 from kafkalite.model import TopicPartition
 from kafkalite.noop import never
 from kafkalite.system import clock, signals
@@ -402,13 +401,11 @@ def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> Non
     partitions = sum(topics.get(name).partition_count for name in group._subscription.names(topics.names))
     if workers > partitions > 0:
         noun = "partition" if partitions == 1 else "partitions"
-        warnings.warn(
+        warn_caller(
             f"group {group.group_id!r} has {workers} workers for {partitions} {noun}, and a partition has one worker "
             f"at a time: {workers - partitions} will have nothing to do; add partitions with "
             "topic.alter(partitions=...), run more calls in each worker with ordering='key' and concurrency, or use a "
-            "share group, whose workers take records from the same partitions",
-            RuntimeWarning,
-            stacklevel=6,
+            "share group, whose workers take records from the same partitions"
         )
 
 

@@ -6,7 +6,6 @@ JSON has fewer types than Arrow, so the columns' SQL types are stored in the top
 
 import re
 import sys
-import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -24,6 +23,7 @@ from kafkalite.formats.serde.typed import JSON, TypedSerde
 from kafkalite.formats.tables import declared
 from kafkalite.formats.tables.kinds import MAX_DIGITS, UNKNOWN, as_text
 from kafkalite.formats.tables.layout import LATEST_MS
+from kafkalite.log import warn_caller
 
 COMMIT_ROWS: Final = 10_000
 COMMIT_BYTES: Final = 8 * 1024 * 1024
@@ -165,8 +165,7 @@ class TableRows:
             catalog.append(msgspec.json.encode(declaration), key=declared.KEY_PREFIX + topic.name.encode())
         except StorePermissionError as error:
             message = f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
-            # The user's frame comes after this method, `Topic.append_table`, and its guard against signal handlers.
-            warnings.warn(f"{message} ({error})", RuntimeWarning, stacklevel=4)
+            warn_caller(f"{message} ({error})")
 
 
 def _without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:

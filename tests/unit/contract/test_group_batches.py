@@ -169,6 +169,23 @@ def test_a_commit_for_each_record_of_a_batch_warns(store: Store, commit: Callabl
             commit(store, group)
 
 
+@blocking_only("with asyncio, the commit runs in a helper thread")
+@pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
+def test_the_warning_about_commits_points_to_the_application(store: Store, commit: Callable[..., None]) -> None:
+    store.topic("out")
+    topic = store.topic("t", value=int)
+    topic.append_many(range(5))
+
+    with store.consumer_group("g", topic, enable_auto_commit=False) as group:
+        next(group.batches(max_records=5, max_wait=AN_HOUR))
+        commit(store, group)
+        commit(store, group)
+        with pytest.warns(RuntimeWarning) as caught:
+            commit(store, group)
+
+    assert caught[0].filename == __file__
+
+
 @pytest.mark.filterwarnings("error::RuntimeWarning")
 @pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
 def test_a_commit_for_each_record_of_a_loop_covers_only_that_record(store: Store, commit: Callable[..., None]) -> None:

@@ -168,6 +168,7 @@ def test_a_user_who_cannot_store_types_is_warned(store: kafkalite.Store) -> None
     with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as remote, warns:
         remote.topic("t").append_table(pa.table({"at": [NOON]}))
     assert len(values(store)) == 1
+    assert warns[0].filename == __file__
 
 
 def test_what_pandas_stores_as_internal_numbers_is_refused(store: kafkalite.Store) -> None:
