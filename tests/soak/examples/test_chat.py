@@ -12,9 +12,12 @@ import pytest
 import kafkalite
 from tests.kit import chat_site
 from tests.kit.forks import until
+from tests.kit.procs import Child
 
 STREAMS = 50
 ROUNDS = 3
+TASK_WORKER_KILLS = 2
+"""After a third crash, a task runs alone. It would wait for the other tasks of its worker, which never end here."""
 RELOADS = 10
 MODEL = r"""
 import secrets
@@ -32,6 +35,11 @@ async def generate(prompt):
         yield tokens[-1]
     Path(f"{prompt}.txt").write_bytes("".join(tokens).encode())
 """
+
+
+def kill_older_worker(supervisor: Child) -> None:
+    until(lambda: len(chat_site.workers_of(supervisor)) == 2, "two workers")
+    os.kill(chat_site.workers_of(supervisor)[0], signal.SIGKILL)
 
 
 @pytest.mark.needs("chromium")
@@ -59,10 +67,10 @@ def test_every_page_ends_with_the_exact_text(tmp_path: Path, seed: int) -> None:
             print(f"all streams are writing after {time.monotonic() - began:.1f} s")
 
         (tmp_path / "begin").touch()
-        for _ in range(ROUNDS):  # after a fourth kill, each of these endless tasks would run alone
-            for supervisor in site.tasks, site.web:
-                until(lambda: len(chat_site.workers_of(supervisor)) == 2, "two workers")  # noqa: B023
-                os.kill(chat_site.workers_of(supervisor)[0], signal.SIGKILL)  # the older one
+        for round_number in range(ROUNDS):
+            if round_number < TASK_WORKER_KILLS:
+                kill_older_worker(site.tasks)
+            kill_older_worker(site.web)
             wait_for_all_streams()
             for page in chance.sample(pages, RELOADS):
                 page.reload()
