@@ -63,7 +63,8 @@ def test_hung_member_is_stalled_after_a_minute(
         info = described(store)
         assert info.is_stalled
         assert info.partitions[0].oldest_timestamp_ms == timestamps_ms[processed_count]
-        assert f"process {os.getpid()} on {socket.gethostname()}" in diagnosis.hints(info)[0]
+        hint = diagnosis.hints(info)[0].lower()  # Windows has the computer's name in capitals.
+        assert f"process {os.getpid()} on {socket.gethostname().lower()}" in hint
         assert metric(store, "kafkalite_consumergroup_stalled_seconds") == [pytest.approx(65, abs=1)]
         age = (clock.now_ms() - timestamps_ms[processed_count]) / 1000
         assert metric(store, "kafkalite_consumergroup_oldest_record_age_seconds") == [pytest.approx(age, abs=1)]
