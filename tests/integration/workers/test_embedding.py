@@ -141,6 +141,8 @@ def test_closing_the_store_ends_its_pool(
 
 
 UVICORN = f"uvicorn --factory {APP}:web_app --port 0"
+# By default, uvicorn watches the whole checkout, where Wine's files in build/ have a link to the root directory.
+RELOAD = "--reload --reload-dir tests/integration/workers"
 GUNICORN = f"gunicorn {APP}:wsgi_app() --bind 127.0.0.1:0 --graceful-timeout 600"
 
 
@@ -152,7 +154,7 @@ GUNICORN = f"gunicorn {APP}:wsgi_app() --bind 127.0.0.1:0 --graceful-timeout 600
         (UVICORN, signal.SIGTERM, False),
         (UVICORN, signal.SIGINT, False),
         (f"{UVICORN} --workers 2", signal.SIGTERM, False),
-        (f"{UVICORN} --reload", signal.SIGINT, True),
+        (f"{UVICORN} {RELOAD}", signal.SIGINT, True),
         (GUNICORN, signal.SIGTERM, False),
         (f"{GUNICORN} --preload", signal.SIGTERM, False),
     ],
