@@ -49,7 +49,7 @@ from kafkalite.storage.journal import segment
 from kafkalite.storage.repair.check import check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
-from tests.kit import lock_order
+from tests.kit import budget, lock_order
 from tests.kit.apache_kafka import apache_kafka
 from tests.kit.ledger import Reporter
 from tests.kit.moving_batches import MovingBatches
@@ -170,6 +170,7 @@ def _works(command: tuple[str, ...]) -> bool:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--full", action="store_true", help="run all cases, instead of a fixed sample")
+    parser.addoption("--release", action="store_true", help="like --full, with the long forms of the random runs")
     parser.addoption("--new-seeds", action="store_true", help=f"choose a random {SEED_VARIABLE}, unless it is set")
     parser.addoption("--moves", type=int, default=0, help="move batches this many times between a lookup and its read")
 
@@ -182,6 +183,10 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     isolate_from_the_shell()
     lock_order.install()
+
+    if config.getoption("release"):
+        config.option.full = True
+        os.environ.setdefault(budget.FACTOR_VARIABLE, str(budget.RELEASE_FACTOR))
 
     # The seed is in the environment, so that xdist's workers inherit it.
     default_seed = random.randrange(1, 2**32) if config.getoption("new_seeds") else 0
@@ -253,6 +258,9 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Reduce the run to the sample; with `--full`, allow each test more time instead."""
     deselect(config, items, {item for item in items if not has_chosen_layout(item)})
+
+    if not config.getoption("release"):
+        deselect(config, items, {item for item in items if item.get_closest_marker("release")})
 
     if config.getoption("full"):
         for item in items:
