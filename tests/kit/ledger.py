@@ -19,7 +19,7 @@ import contextlib
 import json
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -30,6 +30,7 @@ FLOOR: Final = 10_000
 
 FOLDER: Final = Path(__file__).parents[1] / "integration" / "faults"
 BAD_RESULTS: Final = ("lost", "torn", "wrong", "dead")
+SELECTING_OPTIONS: Final = ("keyword", "markexpr", "deselect", "lf")
 OUTPUT: Final = "fault ledger"
 """The key under which a worker of pytest-xdist sends its counts."""
 
@@ -140,7 +141,6 @@ class Reporter:
         self._ledger = ledger
         self._folder = folder
         self._floor = floor
-        self._has_deselected = False
         self._is_whole = False
         self._complaints: list[str] = []
 
@@ -149,18 +149,15 @@ class Reporter:
         module = getattr(item, "module", None)
         self._ledger.fault_class = getattr(module, "FAULT_CLASS", item.path.stem.removeprefix("test_"))
 
-    def pytest_deselected(self, items: Sequence[pytest.Item]) -> None:
-        """Record whether a test of the folder is left out, in which case the floor does not apply."""
-        if any(test.path.is_relative_to(self._folder) for test in items):
-            self._has_deselected = True
-
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """Determine whether this is a whole run: one of every module of the folder, with all its tests."""
         modules = set(self._folder.rglob("test_*.py"))
         collected_modules = {test.path for test in session.items}
         has_all_modules = bool(modules) and modules <= collected_modules
         selects_by_name = any("::" in str(argument) for argument in session.config.args)
-        self._is_whole = has_all_modules and not selects_by_name and not self._has_deselected
+        # The cases that the run's tier omits do not count: the floor is meant for that tier.
+        selects_by_option = any(session.config.getoption(name, None) for name in SELECTING_OPTIONS)
+        self._is_whole = has_all_modules and not selects_by_name and not selects_by_option
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """In a worker, send the counts to the main process. There, fail the test run if the counts are bad."""

@@ -119,6 +119,19 @@ def test_a_whole_run_below_the_floor_fails_in_ci_and_only_there(
     assert run(suite).ret == 0
 
 
+def test_the_floor_also_applies_if_the_tier_omits_cases(suite: pytest.Pytester) -> None:
+    omits_a_case = """
+def pytest_collection_modifyitems(config, items):
+    config.hook.pytest_deselected(items=[items.pop()])
+"""
+    (suite.path / "conftest.py").write_text(CONFTEST.replace("floor=3", "floor=4") + omits_a_case)
+
+    result = run(suite)
+
+    assert result.ret == pytest.ExitCode.TESTS_FAILED
+    assert "3 distinct faults" in result.stdout.str()
+
+
 @pytest.mark.parametrize(
     "selection",
     [
