@@ -1,7 +1,7 @@
 """Run the demo or the tests in a checkout. Both first install what they need in `.venv`.
 
     python3 dev.py demo [OPTIONS]      the demo; --help lists its options
-    python3 dev.py test [ARGUMENTS]    the tests that are not marked `slow`; the arguments are pytest's
+    python3 dev.py test [ARGUMENTS]    the quick tests; the arguments are pytest's
 
 They install the versions in `.ci/constraints.txt`, or others if those cannot be installed on this machine.
 pytest runs in the checkout's root, unless an argument is a path in the current directory.
@@ -26,7 +26,7 @@ MIN_PYTHON = (3, 11)
 TEST_WORKERS = min((os.cpu_count() or 1) + 1, 8)
 COMMANDS = {  # the extras, and the arguments of `python -m`
     "demo": ("cli,kafka,sql,wire", ["examples.flights"]),
-    "test": ("test", ["pytest", "-q", "-n", str(TEST_WORKERS), "-m", "not slow", "--assert=plain"]),
+    "test": ("test", ["pytest", "-q", "-n", str(TEST_WORKERS), "-m", "quick", "--assert=plain"]),
 }
 VERSIONED = f"python{sys.version_info.major}.{sys.version_info.minor}"
 COMPILER_ADVICE = {

@@ -9,8 +9,8 @@
     stored_batches  readers and fetches return each stored batch on its own, instead of joining small ones
     seed         a number for the test's random choices; a failure prints how to replay it
 
-Without `--full`, pytest runs a fixed *sample*: one layout for each case, the first case of a test marked `matrix`, and
-nothing marked `full`. `--full` runs all cases, on the real disk. The seeds change only with `--new-seeds`.
+A plain run has the cheap cases, and keeps its stores in memory. `--full` adds the costly tests, on the real disk, and
+`--release` runs every case: see `tests/kit/tiers.py`. The seeds change only with `--new-seeds`.
 
 `@pytest.mark.needs("root", "mount")` skips a test on a machine that lacks these. With CI=true that is an error
 on Linux. It also takes the names of `CAPABILITIES`.
@@ -29,7 +29,6 @@ import subprocess
 import sys
 import tempfile
 import zlib
-from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 from functools import cache
 from pathlib import Path
@@ -49,10 +48,11 @@ from kafkalite.storage.journal import segment
 from kafkalite.storage.repair.check import check
 from kafkalite.system import disk
 from kafkalite.system.platform import native
-from tests.kit import budget, lock_order
+from tests.kit import budget, ledger, lock_order
 from tests.kit.apache_kafka import apache_kafka
-from tests.kit.ledger import Reporter
+from tests.kit.measured_costs import Recorder, read_costs
 from tests.kit.moving_batches import MovingBatches
+from tests.kit.tiers import Tiers
 
 # pytest explains a failed `assert` only in test modules, unless it is told about the kits beside them.
 TESTS = Path(__file__).parent
@@ -74,8 +74,6 @@ FULL_TIMEOUT_S = 1200
 MEMORY_DIRECTORY = disk.memory_directory()
 MIN_FREE_MEMORY_BYTES = 4 << 30
 LAYOUTS = ("file", "directory", "memory")
-LAYOUT_PARAMETERS = {"layout", "path", "place", "suffix"}
-"""Names of fixtures and parameters that stand for the layout of a store."""
 
 SUPER_USERS = "User:ANONYMOUS;User:admin"
 AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -169,8 +167,9 @@ def _works(command: tuple[str, ...]) -> bool:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--full", action="store_true", help="run all cases, instead of a fixed sample")
-    parser.addoption("--release", action="store_true", help="like --full, with the long forms of the random runs")
+    parser.addoption("--full", action="store_true", help="also run the costly tests, on the real disk")
+    parser.addoption("--release", action="store_true", help="run all cases, and the long forms of the random runs")
+    parser.addoption("--record-costs", action="store_true", help="update tests/costs.txt with the times of this run")
     parser.addoption("--new-seeds", action="store_true", help=f"choose a random {SEED_VARIABLE}, unless it is set")
     parser.addoption("--moves", type=int, default=0, help="move batches this many times between a lookup and its read")
 
@@ -197,7 +196,10 @@ def pytest_configure(config: pytest.Config) -> None:
         # pytest creates `tmp_path` under this directory.
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY_DIRECTORY))
 
-    config.pluginmanager.register(Reporter(), "fault ledger")
+    fault_floor = ledger.FLOOR if config.getoption("full") else 0
+    config.pluginmanager.register(ledger.Reporter(floor=fault_floor), "fault ledger")
+    if config.getoption("record_costs"):
+        config.pluginmanager.register(Recorder(), "cost recorder")
     if moves := config.getoption("moves"):
         config.pluginmanager.register(MovingBatches(moves), "moving batches")
 
@@ -235,7 +237,7 @@ def isolate_from_the_shell() -> None:
 
 
 def has_much_memory() -> bool:
-    """Whether a sample can keep its stores in memory, where a flush costs nothing."""
+    """Whether a plain run can keep its stores in memory, where a flush costs nothing."""
     return MEMORY_DIRECTORY is not None and shutil.disk_usage(MEMORY_DIRECTORY).free > MIN_FREE_MEMORY_BYTES
 
 
@@ -256,19 +258,26 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` is applied
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Reduce the run to the sample; with `--full`, allow each test more time instead."""
-    deselect(config, items, {item for item in items if not has_chosen_layout(item)})
+    """Reduce the run to the cases of its tier."""
+    cases = [item for item in items if has_chosen_layout(item)]
 
-    if not config.getoption("release"):
-        deselect(config, items, {item for item in items if item.get_closest_marker("release")})
+    # Whoever names a test wants it to run, whatever it costs.
+    names_tests = all("::" in argument for argument in config.args)
+    tiers = Tiers({} if names_tests else read_costs())
 
-    if config.getoption("full"):
-        for item in items:
+    if config.getoption("release"):
+        chosen_cases = set(cases)
+    elif config.getoption("full"):
+        chosen_cases = tiers.full(cases, int(os.environ[SEED_VARIABLE]))
+    else:
+        chosen_cases = tiers.gate(cases)
+    deselect(config, items, set(items) - chosen_cases)
+
+    for item in items:
+        if tiers.is_quick(item):
+            item.add_marker(pytest.mark.quick)
+        if config.getoption("full"):
             item.add_marker(pytest.mark.timeout(FULL_TIMEOUT_S))
-        return
-
-    full_only = {item for item in items if item.get_closest_marker("full")}
-    deselect(config, items, full_only | set(repetitions(items)))
 
 
 def deselect(config: pytest.Config, items: list[pytest.Item], omitted: set[pytest.Item]) -> None:
@@ -287,43 +296,6 @@ def has_chosen_layout(item: pytest.Item) -> bool:
     if not isinstance(item, pytest.Function) or not {"store", "layout"} <= set(item.fixturenames):
         return True
     return item.callspec.params["layout"] in marker.args
-
-
-def repetitions(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """Yield what a sample omits: of a `matrix` all but the first case, and of any other case all but one layout."""
-    items_by_test = defaultdict[str, list[pytest.Function]](list)
-    for item in items:
-        if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
-            continue
-
-        test_name, _, _ = item.nodeid.partition("[")
-        if item.get_closest_marker("matrix"):
-            if test_name in items_by_test:
-                yield item
-            items_by_test[test_name].clear()
-        else:
-            items_by_test[test_name].append(item)
-
-    for test_name, test_items in items_by_test.items():
-        yield from repeated_layouts(test_name, test_items)
-
-
-def repeated_layouts(test_name: str, items: list[pytest.Function]) -> Iterator[pytest.Item]:
-    """Yield all but one layout of each case of a test.
-
-    The layouts take turns, so that a test of several cases meets each of them.
-    """
-    layouts_by_case = defaultdict[tuple[int, ...], list[pytest.Item]](list)
-    for item in items:
-        # Parameters are compared by identity, because they may not be hashable.
-        case = tuple(id(value) for name, value in item.callspec.params.items() if name not in LAYOUT_PARAMETERS)
-        layouts_by_case[case].append(item)
-
-    # The first layout differs between tests, but not between runs.
-    first_turn = zlib.crc32(test_name.encode())
-    for turn, layouts in enumerate(layouts_by_case.values(), start=first_turn):
-        del layouts[turn % len(layouts)]  # this layout stays in the sample
-        yield from layouts
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -394,8 +366,8 @@ def seed(request: pytest.FixtureRequest) -> int:
     """A seed that differs between tests, and is the same in every run with the same KAFKALITE_SEED."""
     run_seed = int(os.environ[SEED_VARIABLE])
     test_id = id_of(request.node)
-    full_option = " --full" if request.config.getoption("full") else ""
-    print(f"seed: replay with {SEED_VARIABLE}={run_seed} python -m pytest{full_option} '{test_id}'")
+    options = "".join(f" --{name}" for name in ("full", "release") if request.config.getoption(name))
+    print(f"seed: replay with {SEED_VARIABLE}={run_seed} python -m pytest{options} '{test_id}'")
     return run_seed ^ zlib.crc32(test_id.encode())
 
 

@@ -51,7 +51,6 @@ def outcome() -> report.Outcome:
     return outcome
 
 
-@pytest.mark.matrix
 @pytest.mark.usefixtures("checked_stores")
 @pytest.mark.parametrize("experiment", EXPERIMENTS, ids=lambda experiment: experiment.name)
 def test_every_experiment_measures_all_its_peers(
@@ -65,7 +64,6 @@ def test_every_experiment_measures_all_its_peers(
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.matrix
 def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert calls.main(["--events", "1000", "--directory", str(tmp_path)]) == 0
     shown = capsys.readouterr().out
@@ -74,7 +72,6 @@ def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture
     ] == []
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("section", [section.things for section in growth.SECTIONS])
 def test_growth_is_measured_and_plotted(section: str, tmp_path: Path) -> None:
     page = tmp_path / PAGE.name

@@ -84,7 +84,6 @@ def demo_with_pins(checkout: Path, *pins: str) -> str:
     return done.stdout
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("installer", ["uv", "pip"])
 def test_it_installs_the_pins_or_says_that_it_continues_without_them(checkout: Path, installer: str) -> None:
     constraints = (ROOT / ".ci" / "constraints.txt").read_text().splitlines()

@@ -4,6 +4,7 @@ import ast
 import re
 from pathlib import Path
 
+from tests.kit.measured_costs import read_costs
 from tests.kit.table import for_each
 
 TESTS = Path(__file__).parents[1]
@@ -55,6 +56,17 @@ def test_the_unit_tier_imports_no_other_tier(path: Path) -> None:
 def test_every_test_is_in_a_tier() -> None:
     tiers = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
     assert tiers == {"unit", "integration", "project", "soak"}
+
+
+@for_each(read_costs())
+def test_every_recorded_cost_belongs_to_a_test(subject: str) -> None:
+    test_id, _, _backend = subject.partition(" on ")
+    module, *_classes, function = test_id.split("::")
+    path = TESTS.parent / module
+
+    advice = "rename or remove this line of tests/costs.txt"
+    assert path.is_file(), advice
+    assert re.search(rf"\b{function}\b", path.read_text()), advice
 
 
 @for_each(sorted(TESTS.rglob("test_*.py")))

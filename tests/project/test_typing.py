@@ -27,7 +27,6 @@ def test_the_package_says_that_it_is_typed() -> None:
     assert Path(kafkalite.__file__).with_name("py.typed").exists()
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.stem)
 def test_mypy_strict_accepts_the_program_and_rejects_its_errors(program: Path, tmp_path: Path) -> None:
     """Accepting it says both: an `ignore` that nothing needs is an error itself under --strict."""

@@ -20,41 +20,11 @@ from tests.kit.manual_clock import ManualClock
 HERE = Path(__file__).parent
 REAL_TIME = [HERE / name for name in ("aio", "console", "registry", "network/client", "network/server")]
 """Directories whose tests all count as marked `real_time`."""
-SLOW = (
-    "backup/",
-    "cli/commands/",
-    "cli/sql_shell/",
-    "cli/test_hostile_text.py",
-    "console/",
-    "contract/test_compacted_reads.py",
-    "interactions/",
-    "mirror/",
-    "network/client/",
-    "network/replication/",
-    "network/server/apis/",
-    "network/server/groups/",
-    "network/server/logs/",
-    "network/server/security/",
-    "network/server/test_budgets.py",
-    "registry/",
-    "sql/test_append_table.py",
-    "sql/test_export.py",
-    "sql/test_tombstones.py",
-    "storage/cleaner/test_purge.py",
-    "storage/copy/test_repartition.py",
-    "storage/replica/",
-    "storage/test_removed_files.py",
-    "storage/test_retirement.py",
-    "storage/test_validation.py",
-)
-"""Directories and files whose tests all count as marked `slow`. Most belong to the optional packages."""
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.is_relative_to(HERE / "network/replication"):
         item.add_marker(pytest.mark.needs("replication"))
-    if item.path.relative_to(HERE).as_posix().startswith(SLOW) and not item.get_closest_marker("slow"):
-        item.add_marker(pytest.mark.slow(wine=True))
 
 
 @pytest.fixture(autouse=True)

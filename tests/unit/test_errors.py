@@ -3,8 +3,6 @@
 import inspect
 import pickle
 
-import pytest
-
 from kafkalite import errors
 from kafkalite.errors import ERRORS, KafkaliteError
 from tests.kit.table import for_each
@@ -143,7 +141,6 @@ def test_errors_lists_every_error_class() -> None:
     assert set(errors.__all__) == {"ERRORS", *(row.__name__ for row in ERRORS)}
 
 
-@pytest.mark.slow
 def test_errors_is_in_source_order() -> None:
     lines = [inspect.getsourcelines(row)[1] for row in ERRORS]
     assert lines == sorted(lines)

@@ -61,7 +61,6 @@ def test_scrape_reports_the_stores_contents(registry: CollectorRegistry) -> None
     assert value("kafka_server_brokertopicmetrics_bytesin_total", topic="orders") == sum(sizes)
 
 
-@pytest.mark.slow
 def test_tasks_are_counted_at_a_cost_that_ignores_the_backlog(tmp_path: Path) -> None:
     with closing(Tasks(tmp_path / "jobs.klite")) as app:
         registry = CollectorRegistry()

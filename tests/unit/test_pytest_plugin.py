@@ -68,7 +68,6 @@ def test_damage_is_an_error_of_the_test_that_left_it(pytester: pytest.Pytester) 
     assert "can be followed only to" in said
 
 
-@pytest.mark.slow
 def test_what_a_producer_could_not_deliver_is_an_error_of_the_test(pytester: pytest.Pytester) -> None:
     code = """
         def test_sends(kafkalite_store):

@@ -153,7 +153,6 @@ BLOCKED = {
 }
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("call", BLOCKED)
 def test_ctrl_c_interrupts_a_wait_for_the_lock_of_a_stopped_writer(
     open_store: OpenStore, tmp_path: Path, call: str
@@ -189,7 +188,6 @@ input()
 
 
 # Once broken: interrupted in its producer's flush, it waits a minute for the same leader once more.
-@pytest.mark.matrix
 @pytest.mark.parametrize("call", ["append", "result", "close", "store close"])
 def test_ctrl_c_interrupts_a_wait_for_the_flush_of_a_stopped_leader(
     open_store: OpenStore, tmp_path: Path, call: str

@@ -124,7 +124,6 @@ def group(tmp_path: Path) -> Iterator[Group]:
         assert store.check().ok
 
 
-@pytest.mark.matrix
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(
     ("old", "new"),

@@ -91,7 +91,6 @@ def test_a_running_pool_outlasts_workers_that_cannot_join(store: kafkalite.Store
         until(lambda: values("handled") == ["a", "b"])
 
 
-@pytest.mark.matrix
 @not_on_clusters
 @both_kinds
 @both_handlers
@@ -212,7 +211,6 @@ def test_a_queue_worker_locks_only_what_it_runs(store: kafkalite.Store, tmp_path
     assert sorted(values("began")) == sorted(values("handled"))
 
 
-@pytest.mark.matrix
 @not_on_clusters
 @both_kinds
 def test_kills_under_concurrency_lose_nothing(store: kafkalite.Store, is_queue: bool, seed: int) -> None:

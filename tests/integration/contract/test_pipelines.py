@@ -16,7 +16,6 @@ pytestmark = [
     blocking_only("the stages are other processes"),
     only("file", "served"),
     pytest.mark.parametrize("kind", ["consumer_group", "share_group"]),
-    pytest.mark.matrix,
 ]
 BEFORE = [b"%d" % number for number in range(40)]
 

@@ -44,7 +44,6 @@ def batch_sizes() -> list[int]:
 # Batches
 
 
-@pytest.mark.matrix
 @also_on_clusters
 @pytest.mark.parametrize("handler", [handlers.load, handlers.load_async])
 def test_a_failed_batch_is_halved_and_grows_again(store: kafkalite.Store, handler: Any) -> None:
@@ -59,7 +58,6 @@ def test_a_failed_batch_is_halved_and_grows_again(store: kafkalite.Store, handle
     assert letters(store) == {b"bad": "failed 2 times, most recently with ValueError: this one is bad"}
 
 
-@pytest.mark.matrix
 @everywhere
 @pytest.mark.parametrize(("poison", "reason"), [(b"crash", "killed its worker 3 times"), (b"hang", "job_timeout=1 s")])
 def test_a_batch_that_ends_its_worker_is_halved(store: kafkalite.Store, poison: bytes, reason: str) -> None:
@@ -79,7 +77,6 @@ def test_retry_after_delays_a_whole_batch_and_uses_no_attempt(store: kafkalite.S
     assert batch_sizes() == [3, 3]
 
 
-@pytest.mark.matrix
 @everywhere
 def test_a_batch_waits_until_it_is_full(store: kafkalite.Store) -> None:
     group = group_of(store, numbers(5))
@@ -157,7 +154,6 @@ def test_slow_records_do_not_wait_for_the_rest_of_their_batch(store: kafkalite.S
     assert b"slow-1" in output
 
 
-@pytest.mark.matrix
 @everywhere
 def test_conflicts_and_errors_after_outdated_reads_use_no_attempt(store: kafkalite.Store, target: str) -> None:
     counts = store.topic("counts", key=str, value=int, key_index=True)
@@ -170,7 +166,6 @@ def test_conflicts_and_errors_after_outdated_reads_use_no_attempt(store: kafkali
     assert [record.value for record in counts.items()] == [200]
 
 
-@pytest.mark.matrix
 @also_on_clusters
 def test_an_unknown_outcome_is_resolved(store: kafkalite.Store) -> None:
     group = group_of(store, numbers(6))

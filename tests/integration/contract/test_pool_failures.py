@@ -83,7 +83,6 @@ def restart(start: Callable[[], Child], limit: int) -> Child:
 # max_jobs
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 @both_handlers
@@ -104,7 +103,6 @@ def test_a_worker_is_replaced_after_max_jobs(store: kafkalite.Store, is_queue: b
     assert list(letters(store)) == [b"bad"]
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 def test_a_replacement_keeps_the_end_of_a_burst(store: kafkalite.Store, is_queue: bool) -> None:
@@ -119,7 +117,6 @@ def test_a_replacement_keeps_the_end_of_a_burst(store: kafkalite.Store, is_queue
 # Orphans
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 @both_handlers
@@ -153,7 +150,6 @@ def test_job_timeout_holds_in_an_orphan(store: kafkalite.Store, target: str) -> 
         until(lambda: not is_running(orphan))
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 @needs_signals
@@ -170,7 +166,6 @@ def test_an_orphan_finishes_its_record_and_starts_no_other(store: kafkalite.Stor
 # Records that kill the whole pool
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 @both_handlers
@@ -247,7 +242,6 @@ def test_marks_do_not_cost_a_commit_for_each_record(store: kafkalite.Store) -> N
 # Bursts
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
@@ -267,7 +261,6 @@ def test_a_burst_that_a_signal_stops_has_not_succeeded(
     assert values("handled") == ["gate"]
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 def test_a_burst_waits_for_the_records_of_another_member(store: kafkalite.Store, is_queue: bool) -> None:
@@ -292,7 +285,6 @@ def test_a_burst_waits_for_the_records_of_another_member(store: kafkalite.Store,
     assert sorted(values("handled")) == ["a", "b"]
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 def test_a_burst_includes_the_scheduled_records_that_are_due(

@@ -69,7 +69,6 @@ def test_a_timeout_lets_the_other_attempts_finish_before_its_retry(
     assert "in _take_time" in (letter.traceback or "")
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 def test_the_end_of_the_grace_period_costs_the_others_no_attempt(
@@ -220,7 +219,6 @@ def test_a_kill_right_after_stop_does_not_count(store: kafkalite.Store, target: 
     assert values("handled") == ["gate"]
 
 
-@pytest.mark.matrix
 @everywhere
 @pytest.mark.parametrize("is_queue", [True, False], ids=["share", "consumer"])
 @pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
@@ -274,7 +272,6 @@ def test_new_jobs_run_while_a_long_suspect_runs_alone(store: kafkalite.Store, tm
         until(lambda: len(values("handled")) == 3)
 
 
-@pytest.mark.matrix
 @everywhere
 @pytest.mark.parametrize("kind", [("--share",), ()], ids=["share", "consumer"])
 @pytest.mark.parametrize("handler", ["act", "act_async"])
@@ -301,7 +298,6 @@ def test_a_kill_after_sigterm_does_not_count(
     assert values("handled") == ["gate"]
 
 
-@pytest.mark.matrix
 @everywhere
 @pytest.mark.parametrize(
     "mode", ["copy --transactional", "load --max-records 20", "act --ordering key --concurrency 4"]

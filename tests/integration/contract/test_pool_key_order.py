@@ -34,7 +34,6 @@ def committed(store: kafkalite.Store, group: Any) -> int | None:
     return info.partitions[0].committed
 
 
-@pytest.mark.matrix
 @only("file", "served", "replicated", "plain", "kafka")
 @pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
 def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_path: Path, handler: Any) -> None:
@@ -58,7 +57,6 @@ def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_p
     assert len(values("began")) == len(others) + 4
 
 
-@pytest.mark.matrix
 @everywhere
 def test_a_stop_finishes_the_records_before_the_last_started_one(store: kafkalite.Store, tmp_path: Path) -> None:
     group = group_of(store, {b"gate": b"a", b"before": b"a", b"started": b"b", b"after": b"a"})
@@ -75,7 +73,6 @@ def test_a_stop_finishes_the_records_before_the_last_started_one(store: kafkalit
     assert committed(store, group) == 3
 
 
-@pytest.mark.matrix
 @everywhere
 def test_a_timeout_repeats_no_finished_record_of_the_window(store: kafkalite.Store) -> None:
     group = group_of(store, {b"hang": b"a", b"next": b"a", **dict.fromkeys(numbers(20))})
@@ -87,7 +84,6 @@ def test_a_timeout_repeats_no_finished_record_of_the_window(store: kafkalite.Sto
     assert list(letters(store)) == [b"hang"]
 
 
-@pytest.mark.matrix
 @everywhere
 def test_a_record_that_kills_its_worker_fails_alone(store: kafkalite.Store) -> None:
     group = group_of(store, {b"slow-1": b"a", b"slow-2": b"b", b"crash": b"c", b"next": b"c"})

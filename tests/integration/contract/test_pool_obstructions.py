@@ -41,7 +41,6 @@ def work(target: str, handler: str, is_queue: bool, *arguments: str) -> Child:
     return Child([sys.executable, *command, *arguments])
 
 
-@pytest.mark.matrix
 @everywhere
 @both_handlers
 @pytest.mark.parametrize("options", [(), ("--priority",)], ids=["plain", "priority"])
@@ -61,7 +60,6 @@ def test_a_job_that_holds_the_gil_keeps_no_other_job(
     assert values("repeated") == []
 
 
-@pytest.mark.matrix
 @everywhere
 @both_handlers
 def test_a_worker_runs_its_recalled_jobs_once(
@@ -79,7 +77,6 @@ def test_a_worker_runs_its_recalled_jobs_once(
     assert values("repeated") == []
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 @both_handlers
@@ -102,7 +99,6 @@ def test_other_jobs_run_beside_one_that_was_interrupted_twice(
         until(lambda: "a" in values("began"))
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 def test_a_suspect_does_not_reduce_a_worker_to_one_job(
@@ -142,7 +138,6 @@ def test_killers_delay_no_restart_and_take_no_other_record_with_them(
     assert restart_count > 1
 
 
-@pytest.mark.matrix
 @everywhere
 @both_kinds
 def test_a_dead_letter_has_its_cause_and_its_traceback(store: kafkalite.Store, is_queue: bool) -> None:

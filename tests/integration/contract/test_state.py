@@ -6,8 +6,6 @@ from collections import Counter
 from contextlib import ExitStack
 from typing import Any
 
-import pytest
-
 import kafkalite
 from kafkalite import OffsetConflictError
 from kafkalite.errors import FencedMemberError
@@ -46,7 +44,6 @@ def count_clicks(target: str, name: str) -> None:
                     print(type(error).__name__)
 
 
-@pytest.mark.matrix
 @over(clusters="Kafka cannot check a precondition", memory="other processes cannot open it")
 def test_competing_processes_that_are_killed_count_every_record(store: kafkalite.Store, target: str, seed: int) -> None:
     clicks = store.topic("clicks", partitions=WORKERS, value=str)

@@ -40,7 +40,6 @@ def project(directory: Path, kind: str = "file", **options: Any) -> Iterator[Any
         yield stack.enter_context(configured(setting))
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("kind", ["file", "served", pytest.param("replicated", marks=pytest.mark.needs("etcd"))])
 def test_every_task_gets_a_final_status(tmp_path: Path, kind: str) -> None:
     expected = {

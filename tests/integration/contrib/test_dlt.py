@@ -218,7 +218,6 @@ def test_the_local_state_is_never_ahead_of_a_restored_or_new_store(open_store: A
     assert stored(restored) == stored(new) == [0, 1, 2]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("options", "message"),
     [({"write_disposition": mode}, f"'{mode}', but must have 'append'") for mode in ("replace", "merge")]
@@ -301,7 +300,6 @@ def test_the_source_continues_in_old_and_new_partitions(store: Store) -> None:
     assert export(source(store, "t")) == [1, 2, 3, 4, 5, 9, 9]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("partition", [0, 1])
 def test_removed_records_are_an_error(store: Store, partition: int) -> None:
     topic = store.topic("t", value=JSON, partitions=1)
@@ -454,7 +452,6 @@ def run_export(store: Store, folder: str, name: str = "export", topic: str = "t"
     lake(folder, name).run(source(store, topic, delete_incomplete=True), loader_file_format="parquet")
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("name", "topic"), [("export", "t"), ("export", "u"), ("other", "t")])
 @pytest.mark.parametrize("step", ["complete_load", "initialize_storage", "_store_load"])
 def test_an_export_fails_while_another_one_loads(store: Store, step: str, name: str, topic: str) -> None:
@@ -468,7 +465,6 @@ def test_an_export_fails_while_another_one_loads(store: Store, step: str, name: 
     assert export(source(store, "t")) == [0, 1, 2]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("step", ["load", "extract"])
 def test_an_export_fails_if_another_one_overtakes_it(store: Store, step: str) -> None:
     store.topic("t", value=JSON).append_many([0, 1, 2])
@@ -567,7 +563,6 @@ def test_neither_a_foreign_file_nor_a_last_copy_is_deleted(store: Store) -> None
     assert len(list(path.parent.iterdir())) == 2
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("names", [("userId", "user_id"), ("名前", "住所")])
 def test_two_fields_never_share_a_column(store: Store, names: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
     store.topic("t", value=JSON).append(dict(zip(names, (1, 2), strict=True)))

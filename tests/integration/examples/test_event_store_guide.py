@@ -99,7 +99,6 @@ def run_workers(directory: Path, change: tuple[str, str], workers: int = 1, more
     subprocess.run(command, cwd=directory, check=True)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("interruption", ["rival", "kill"])
 def test_a_voucher_is_paid_once_wherever_its_step_is_interrupted(tmp_path: Path, interruption: str) -> None:
     sweep_vouchers(tmp_path, interruption)

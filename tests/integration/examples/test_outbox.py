@@ -146,7 +146,6 @@ def sweep_outbox(root: Path, interruption: str, module: SimpleNamespace) -> None
     sweep(root, interruption, prepare, drain, verify)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("interruption", ["kill", "rival"])
 def test_the_outbox_sends_each_row_once_and_in_order(tmp_path: Path, interruption: str) -> None:
     sweep_outbox(tmp_path, interruption, outbox)

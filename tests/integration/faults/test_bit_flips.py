@@ -145,7 +145,6 @@ def flips_without_index(truth: Truth, bits: Callable[[int], range], *, sealed: b
     return outcomes
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
 def test_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     """One of each byte, another each time; every one of them takes the long run."""
@@ -168,7 +167,6 @@ def test_every_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     check_end_to_end(truth)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
 def test_a_bit_that_no_checksum_covers_changes_no_record(path: Path, killed: bool) -> None:
     """Some bits are turned and the answer compared; with each bit of the unused end it is searched for frames."""
@@ -249,7 +247,6 @@ STORES = {
 }
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("kind", STORES)
 def test_every_bit_of_the_superblock(path: Path, kind: str) -> None:
     """One slot is enough, whichever it is; of a store that has only one, its damage is an error."""
@@ -270,7 +267,6 @@ def test_every_bit_of_the_superblock(path: Path, kind: str) -> None:
     check_end_to_end(truth)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("kind", STORES)
 def test_a_bit_of_the_superblock_from_end_to_end(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str

@@ -41,7 +41,6 @@ FAULT_CLASS = "hostile input"
 QUICK = settings(derandomize=True, max_examples=120, database=None, suppress_health_check=list(HealthCheck))
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("name", DECODERS)
 def test_arbitrary_bytes(name: str) -> None:
     @QUICK
@@ -136,7 +135,6 @@ def test_unbounded_nesting(data: bytes) -> None:
 # Whole files
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_hostile_files(tmp_path: Path, name: str) -> None:
     """Each file of a store in turn is other bytes, its header and magic kept in half of the cases."""

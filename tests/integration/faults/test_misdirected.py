@@ -73,7 +73,6 @@ def outcome(truth: Truth, *, may_lose_from: int) -> str:
     return "wrong"
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("unit", [SECTOR, PAGE])
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
 def test_a_block_of_the_journal(path: Path, unit: int, killed: bool) -> None:
@@ -191,7 +190,6 @@ def read_around(store: kafkalite.Store, truth: Truth, file: Path, before: bytes)
 # The superblock, and the whole single file, from end to end
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("unit", [SECTOR, PAGE])
 def test_a_block_of_the_superblock(path: Path, tmp_path: Path, unit: int) -> None:
     """A slot over the other, or neither: right, or an error; never a new store."""

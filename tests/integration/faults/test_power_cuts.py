@@ -51,7 +51,6 @@ def seed_of(*parts: object) -> int:
     return zlib.crc32(repr(parts).encode())
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("layout", "durability"), KINDS)
 @pytest.mark.parametrize("story", STORIES)
 def test_power_cut_after_any_change_keeps_acknowledged_records(

@@ -48,7 +48,6 @@ def original(scratch: Path, name: str) -> tuple[Path, object]:
         return scratch / name, expected_of(store)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_a_fault_at_every_step(original: tuple[Path, object], tasks: Tasks, name: str, kind: Kind) -> None:

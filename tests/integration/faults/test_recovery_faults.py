@@ -37,7 +37,6 @@ KINDS = [
 ]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @each_layout

@@ -45,7 +45,6 @@ def expected() -> Callable[[int], Outcome]:
     return known.__getitem__
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", WORLDS)
 def test_results_do_not_depend_on_settings(

@@ -36,7 +36,6 @@ def test_ten_processes_with_crashes_and_stops_are_serializable(
     assert verdict.refused >= 1
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "what", "words"),
     [

@@ -78,7 +78,6 @@ def outcome(truth: Truth, prefix: small_store.Answer | None) -> str:
 # The journal, without its index
 
 
-@pytest.mark.matrix
 def test_every_length_of_every_segment(truth: Truth) -> None:
     """Without its header the newest segment of a store that was not closed reads as a tail that disappeared."""
     is_open = state_of(truth.path).state is superblock.SuperblockState.OPEN
@@ -158,7 +157,6 @@ def test_a_large_file_that_begins_with_zeros_is_not_taken_for_an_unfinished_stor
 # The index and its lock
 
 
-@pytest.mark.matrix
 def test_every_length_of_the_index(truth: Truth) -> None:
     """Below the size that the superblock names it is not trusted, hence not opened."""
     place = resolve(truth.path)

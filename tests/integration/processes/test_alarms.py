@@ -155,7 +155,6 @@ def test_a_timeout_passes_every_place_of_a_call(store: kafkalite.Store, prepare:
 
 
 @pytest.mark.store("file")
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     "make_error", [OSError, FileNotFoundError, RuntimeError, partial(TimeoutError, errno.ETIMEDOUT, "too slow")]
 )

@@ -134,7 +134,6 @@ def test_all_flights_come_out_of_a_copy_taken_of_a_store_whose_writer_was_killed
         assert fork(digest, path, flights).result() == expected
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_all_flights_come_out_after_their_writers_were_killed(
     fork: Fork, board: Board, place: Path, flights: Flights, expected: str, durability: str

@@ -290,7 +290,6 @@ def test_child_continues_when_its_parent_is_killed(fork: Fork, board: Board, pla
 # multiprocessing
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_stores_and_topics_passed_to_multiprocessing(place: Path, method: str) -> None:
     context: Any = multiprocessing.get_context(method)

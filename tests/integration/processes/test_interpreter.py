@@ -52,13 +52,11 @@ def test_a_handler_in_the_main_module_of_an_archive_is_refused(tmp_path: Path) -
     assert "it is in a `__main__.py`" in done.stderr
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("executable", ["./uwsgi", "", None])
 def test_an_embedded_interpreter_starts_the_one_of_its_environment(tmp_path: Path, executable: str | None) -> None:
     assert run_embedded(tmp_path, f"sys.executable = {executable!r}") == CORE
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("setup", "remedy"),
     [("sys.frozen = True", "PyInstaller"), ("sys.exec_prefix = sys.base_exec_prefix = '.'", "set_executable")],

@@ -104,7 +104,6 @@ def write_until_full_and_on(path: Path, writer: int, acks: Path, board: Board) -
         return said
 
 
-@pytest.mark.matrix
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store", "store.klite"])
@@ -168,7 +167,6 @@ def write_into_a_segment_with_room(path: Path, writer: int, acks: Path, board: B
         return said
 
 
-@pytest.mark.matrix
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store", "store.klite"])

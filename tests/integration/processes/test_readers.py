@@ -142,7 +142,6 @@ def read_again_and_again(path: Path, board: Board, cell: int, *, read_only: bool
     return sum(least.values())
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_readers_during_rolls_and_writers_at_work(
     fork: Fork, board: Board, place: Path, tmp_path: Path, durability: str

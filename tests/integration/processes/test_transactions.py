@@ -86,7 +86,6 @@ def prove(path: Path, partitions: int, count: int) -> None:
         assert store.check().ok
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("at_a_time", [1, 5])
 def test_killed_at_every_step_the_output_equals_the_serial_result(fork: Fork, scratch: Path, at_a_time: int) -> None:
     killed: Counter[str] = Counter()

@@ -29,7 +29,6 @@ def fill_up(topic: kafkalite.Topic[bytes, bytes | None], acknowledged: list[byte
         acknowledged.append(value)
 
 
-@pytest.mark.matrix
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("name", ["store.klite", "store"])
@@ -65,7 +64,6 @@ def test_full_disk_raises_and_loses_nothing(tmp_path: Path, durability: str, nam
 
 
 # Fails (SIGBUS) as long as LMDB makes its lock file without allocating its space.
-@pytest.mark.matrix
 @pytest.mark.needs("root", "mount")
 @pytest.mark.parametrize("name", ["store.klite", "store"])
 @pytest.mark.parametrize("left", [0, 4096, 16_384, 65_536])

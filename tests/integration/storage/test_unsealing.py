@@ -88,7 +88,6 @@ def test_reading_changes_nothing(path: Path, has_index: bool, read_only: bool) -
     assert not resolve(path).run.exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", [["info"], ["check"], ["consume", "t"], ["sql", "select * from t"]], ids=str)
 def test_commands_that_read_change_nothing(path: Path, command: list[str]) -> None:
     name, *arguments = command
@@ -118,7 +117,6 @@ def test_a_read_only_store_neither_cleans_nor_delivers(path: Path, monkeypatch: 
         assert b"due" in values(store)
 
 
-@pytest.mark.slow
 def test_overlapping_and_killed_readers_change_nothing(path: Path, has_index: bool) -> None:
     before = journal_files(sealed_store(path, has_index))
 
@@ -163,7 +161,6 @@ def test_a_write_to_the_index_alone_unseals(path: Path) -> None:
         assert engine_of(store).write_index(lambda _: slot_states(path)) == BOTH_OPEN
 
 
-@pytest.mark.slow
 def test_a_writer_that_joins_a_reader_unseals(path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     reader = kafkalite.connect(sealed_store(path, has_index), read_only=True)
     records = reader.topic("t").read(0, until=None, timeout=60)
@@ -183,7 +180,6 @@ def test_a_writer_that_joins_a_reader_unseals(path: Path, has_index: bool, monke
     holds(path, [*NAMES, b"new"])
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_a_forked_child_of_a_reader_unseals(path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     with procs.python(APPEND_IN_CHILD_AND_DIE, sealed_store(path, has_index)) as parent:
@@ -233,7 +229,6 @@ def test_a_store_that_was_overwritten_under_a_reader_is_not_unsealed(path: Path)
             store.topic("t").append(b"new")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", [None, abandon, kafkalite.Store.close], ids=["stays open", "all die", "closes"])
 @pytest.mark.parametrize(
     "kind", [faults.crash(), faults.torn(), faults.failing(errno.EIO, lasting=False)], ids=lambda kind: kind.name
@@ -268,7 +263,6 @@ def test_the_next_writer_finishes_an_interrupted_unsealing(
     assert number > 2
 
 
-@pytest.mark.slow
 def test_a_power_cut_around_the_first_write_loses_nothing(path: Path, has_index: bool, seed: int) -> None:
     root = path.parent / "disk"
     root.mkdir()

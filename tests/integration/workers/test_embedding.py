@@ -146,7 +146,6 @@ RELOAD = "--reload --reload-dir tests/integration/workers"
 GUNICORN = f"gunicorn {APP}:wsgi_app() --bind 127.0.0.1:0 --graceful-timeout 600"
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("command", "number", "calls_stop"),
     [

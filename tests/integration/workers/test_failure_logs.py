@@ -50,7 +50,6 @@ def test_a_handler_in_the_worker_gets_the_exception(tmp_path: Path, group_kind: 
     assert not [line for line in lines[2:] if "ERROR" in line]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("group_kind", "on_error"), POOLS)
 def test_the_pool_logs_a_failure_if_its_worker_has_no_handler(tmp_path: Path, group_kind: str, on_error: str) -> None:
     lines, standard_error = run_pool(tmp_path, group_kind, "main", on_error)
@@ -59,7 +58,6 @@ def test_the_pool_logs_a_failure_if_its_worker_has_no_handler(tmp_path: Path, gr
     assert "this worker lacks the interceptor 'local'" in standard_error
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("group_kind", "on_error"), POOLS)
 def test_failures_are_printed_if_logging_is_not_configured(tmp_path: Path, group_kind: str, on_error: str) -> None:
     lines, standard_error = run_pool(tmp_path, group_kind, "nowhere", on_error)

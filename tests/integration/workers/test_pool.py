@@ -352,7 +352,6 @@ def test_sigterm_finishes_the_in_flight_record_of_a_share_group(store: kafkalite
     assert partition.lag == 1
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_first_signal_finishes_the_in_flight_record(
     store: kafkalite.Store, tmp_path: Path, number: signal.Signals
@@ -373,7 +372,6 @@ def test_first_signal_finishes_the_in_flight_record(
     assert signal.getsignal(number) is before
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, SystemExit)])
 def test_second_signal_exits_immediately_and_the_record_is_redelivered(
     store: kafkalite.Store, number: signal.Signals, error: type[BaseException]

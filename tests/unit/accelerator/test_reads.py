@@ -32,7 +32,6 @@ from tests.kit.stalls import stalled_flushes
 from tests.unit.storage.kit import LOG, frames_of, where
 
 pytestmark = [
-    pytest.mark.slow(wine=True),
     pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator"),
     pytest.mark.store("file", "directory"),
 ]

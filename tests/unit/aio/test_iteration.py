@@ -27,8 +27,6 @@ from kafkalite.system import wakeup
 from tests.unit.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
 from tests.unit.storage.kit import held_by_thread
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 @in_loop
 async def test_start_and_until_match_the_blocking_api(path: Path) -> None:

@@ -73,7 +73,6 @@ def test_a_setting_given_in_both_forms_is_refused(store: Store, scope: str) -> N
         SCOPES[scope](store, **{name: value, "config": {name.replace("_", "."): value}})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scope", SCOPES)
 @pytest.mark.parametrize("value", [None, [], {}, True, b"5", "soon", -2, 2**70])
 def test_a_wrong_value_is_named_with_its_setting(store: Store, scope: str, value: Any) -> None:

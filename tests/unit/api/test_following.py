@@ -15,7 +15,7 @@ from tests.kit.following import follow, sleepers, until_scanned
 from tests.kit.manual_clock import until
 from tests.unit.storage.kit import LOG, flip, frames_of
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.real_time, pytest.mark.store("file", "directory")]
+pytestmark = [pytest.mark.real_time, pytest.mark.store("file", "directory")]
 with_and_without_index = pytest.mark.parametrize("key_index", [True, False])
 
 

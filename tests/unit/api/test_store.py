@@ -354,7 +354,6 @@ TOPIC_USES: dict[str, Callable[[kafkalite.Topic[Any, Any]], Any]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", TOPIC_USES)
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_a_topic_of_a_closed_store_refuses_every_use(

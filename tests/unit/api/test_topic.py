@@ -116,7 +116,6 @@ NAMES: list[Any] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_a_name_that_kafka_refuses_is_refused(store: Store, name: Any) -> None:
     for use in (store.topic, store.delete_topic):

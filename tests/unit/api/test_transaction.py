@@ -214,7 +214,6 @@ def test_outgrowing_max_commit_bytes_fails_at_that_send_and_the_rest_fits(
     assert len(values(store)) == count
 
 
-@pytest.mark.slow
 def test_maximum_size_transaction_of_tiny_records_is_committed(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite", max_commit_bytes=1 << 20)
     topic = store.topic("t", partitions=50)

@@ -31,8 +31,6 @@ from tests.kit import damage
 from tests.kit.manual_clock import ManualClock, until
 from tests.unit.backup.continuous_kit import DAY, HOUR, SEGMENT, Site, contents, flip, hooked, now, rebuild
 
-pytestmark = pytest.mark.slow
-
 
 def unreachable(_: str) -> None:
     raise BackupError("unreachable")

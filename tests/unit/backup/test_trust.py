@@ -161,7 +161,6 @@ def test_a_store_whose_repair_lost_uploaded_segments_keeps_the_url(tmp_path: Pat
     site.assert_restores()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_a_claim_does_not_serve_a_copy_from_another_url(
     site: Site, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, is_shared: bool
@@ -224,7 +223,6 @@ def test_a_server_that_overwrites_is_refused_at_startup(
 # Late puts
 
 
-@pytest.mark.slow
 def test_a_put_of_the_previous_process_lands_at_any_later_request(tmp_path: Path, manual_clock: ManualClock) -> None:
     """The puts are those of commits, and of a generation's beginning, snapshot and completion."""
     for timed_out, landing in [(0, "put log"), (1, "put log"), (2, "put log"), (3, "put log"), (3, "put gen")]:
@@ -302,7 +300,6 @@ def forge(site: Site, name: str, body: bytes) -> None:
     (site.bucket / name).write_bytes(archive._HEAD.pack(archive.MAGIC, 1, hash64(compressed)) + compressed)
 
 
-@pytest.mark.slow
 def test_a_malformed_object_is_reported_and_the_backup_continues(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archive, "MAX_OBJECT_BYTES", 1 << 20)
     upload(site)

@@ -128,7 +128,6 @@ def test_summaries_are_the_first_paragraphs_of_the_commands_help() -> None:
     assert first_paragraphs == SUMMARIES
 
 
-@pytest.mark.slow(wine=True)
 @for_each(ALL)
 def test_every_command_has_help_with_examples(names: tuple[str, ...]) -> None:
     result = CliRunner().invoke(cli, [*names, "--help"])
@@ -143,7 +142,6 @@ def test_help_groups_the_commands_with_the_everyday_ones_first() -> None:
     assert " Commands " not in output  # the title for commands without a group
 
 
-@pytest.mark.slow
 @for_each(ALL)
 def test_no_option_is_broken_or_cut_at_80_columns(names: tuple[str, ...]) -> None:
     output = CliRunner().invoke(cli, [*names, "--help"], env={"COLUMNS": "80"}).output

@@ -17,8 +17,6 @@ from kafkalite.cli.service import ServiceCommand
 from kafkalite.system import log_lines
 from tests.unit.cli.conftest import Run
 
-pytestmark = pytest.mark.slow
-
 SECRET = "hunter2"
 
 

@@ -81,7 +81,7 @@ WORKLOADS: Final = [
     stay_tiny,
     delete_a_topic,
     *(
-        pytest.param(workload, marks=pytest.mark.slow)
+        workload
         for workload in (apply_retention, compact, append_tiny_batches, index_keys, schedule, fill_to_the_bound)
     ),
 ]
@@ -102,7 +102,6 @@ def test_the_parts_add_up_to_du(run: Run, layout_path: Path, workload: Callable[
         assert store.admin.disk_usage().total_bytes == pytest.approx(du(layout_path), rel=0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("workload", [stay_tiny, append_tiny_batches, index_keys, schedule])
 def test_nothing_is_reclaimable_if_nothing_was_removed(
     run: Run, layout_path: Path, workload: Callable[[kafkalite.Store], None]
@@ -116,7 +115,6 @@ def test_nothing_is_reclaimable_if_nothing_was_removed(
     assert report["reclaim_command"] is None
 
 
-@pytest.mark.slow
 @pytest.mark.needs("holes")
 @pytest.mark.parametrize(("kept_mb", "deleted_mb"), [(1, 5), (5, 5), (13, 4), (20, 3)])
 def test_the_suggested_command_frees_what_it_promises(
@@ -138,7 +136,6 @@ def test_the_suggested_command_frees_what_it_promises(
     assert sum(after["disk_bytes"].values()) == pytest.approx(du(layout_path), rel=0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.needs("holes")
 def test_the_suggested_command_frees_outdated_offset_commits(run: Run, path: Path) -> None:
     with connect(path) as store:
@@ -183,7 +180,6 @@ def test_the_command_for_a_replica_names_the_cluster(path: Path) -> None:
     assert usage.reclaim_command("kafka://a:1") == "kafkalite compact kafka://a:1 --purge"
 
 
-@pytest.mark.slow
 @pytest.mark.needs("holes")
 def test_space_is_reclaimed_over_the_network(run: Run, path: Path) -> None:
     with connect(path) as store, kafkalite.serve(store, port=0) as server:
@@ -200,7 +196,6 @@ def test_space_is_reclaimed_over_the_network(run: Run, path: Path) -> None:
         assert bytes_before - du(path) >= report["disk_bytes"]["reclaimable"] - PREALLOCATED_BYTES
 
 
-@pytest.mark.slow
 def test_all_views_give_the_same_numbers(run: Run, path: Path) -> None:
     with connect(path) as store:
         delete_a_topic(store)
@@ -245,7 +240,6 @@ def test_removed_records_are_reclaimable_before_the_cleaner_has_counted_them(
     assert after.reclaimable_bytes == before.reclaimable_bytes + 2 * batch_bytes
 
 
-@pytest.mark.slow
 def test_many_uncounted_batches_are_sampled_at_a_constant_cost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_usage, "MAX_ROWS", 1000)
     random = Random(0)
@@ -267,7 +261,6 @@ def test_many_uncounted_batches_are_sampled_at_a_constant_cost(tmp_path: Path, m
     assert_flat(costs[0], costs[1], slack=2000)  # The larger store has a few more segments.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_deleted_a_topic", [False, True])
 @pytest.mark.parametrize("large_offsets", [range(300, 3000, 200), range(66, 3000, 734)], ids=["missed", "sampled"])
 def test_sampling_neither_invents_nor_hides_reclaimable_space(
@@ -291,7 +284,6 @@ def test_sampling_neither_invents_nor_hides_reclaimable_space(
     assert sampled.reclaimable_bytes == pytest.approx(exact.reclaimable_bytes, abs=1000)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_counted", [False, True])
 @pytest.mark.parametrize(
     ("settings", "overdue_mb"),
@@ -343,7 +335,6 @@ def test_bytes_beyond_the_retention_limit_are_overdue(path: Path, monkeypatch: p
     assert after.overdue_bytes == 0
 
 
-@pytest.mark.slow
 @pytest.mark.needs("holes")
 @pytest.mark.parametrize("options", [[], ["--purge"]])
 @pytest.mark.parametrize("workload", [delete_a_topic, fill_to_the_bound])
@@ -370,7 +361,6 @@ def test_the_files_of_group_members_are_counted(path: Path) -> None:
         assert store.admin.disk_usage().total_bytes == pytest.approx(du(path), rel=0.05)
 
 
-@pytest.mark.slow
 @pytest.mark.needs("holes")
 def test_the_console_reports_the_change_of_du(path: Path) -> None:
     with connect(path) as store:

@@ -9,8 +9,6 @@ from kafkalite.cli.options import get_topic, open_store
 from kafkalite.errors import StorePermissionError
 from tests.unit.cli.conftest import Run
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 def test_store_is_the_first_argument_an_option_or_the_environment(run: Run, orders: Path) -> None:
     expected = "TOPIC   PARTITIONS  RECORDS   SIZE\norders           2        5  256 B\n"

@@ -9,8 +9,6 @@ import pytest
 import kafkalite
 from kafkalite.cli.position import duration_ms, parse
 
-pytestmark = pytest.mark.slow(wine=True)
-
 BOUNDS = {0: (5, 20), 1: (0, 3)}
 Topic = kafkalite.Topic[Any, Any]
 

@@ -15,7 +15,7 @@ from kafkalite.errors import ConfigError, InvalidRecordError, RecordTooLargeErro
 from kafkalite.system import clock
 from tests.unit.common.kit import only
 
-pytestmark = [pytest.mark.slow, pytest.mark.store(durability="none")]
+pytestmark = pytest.mark.store(durability="none")
 
 OpenStore = Callable[..., Store]
 Way = Callable[..., None]
@@ -144,7 +144,6 @@ def test_a_column_of_bytes_longer_than_a_batch_is_split_into_several(store: Stor
     assert [record.value for record in topic.read()] == values
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("count", [99_999, 100_000, 100_001])
 def test_batches_of_a_hundred_thousand_records(store: Store, count: int) -> None:
     topic = store.topic("t")

@@ -20,8 +20,6 @@ from tests.conftest import OpenStore
 from tests.kit.manual_clock import until
 from tests.unit.console.kit import ORIGIN, TOKEN, Api, api_of
 
-pytestmark = pytest.mark.slow
-
 WRITES = (
     "create_topic", "alter_topic", "add_partitions", "delete_topic", "clean", "append", "resend", "reset_offsets",
     "delete_group", "drop_query", "cancel_scheduled", "change_tasks",

@@ -7,7 +7,7 @@ import pytest
 import kafkalite
 from tests.unit.console.kit import api_of
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 
 def test_formats_replace_detection(open_store: Callable[..., kafkalite.Store]) -> None:

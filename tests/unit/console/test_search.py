@@ -33,7 +33,6 @@ def found(topic: Raw, position: str, wanted: RecordFilter, at: str = "", limit: 
     return [record for page in pages(topic, cursor, wanted, limit, backward=position == "newest") for record in page]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", range(6))
 def test_uneven_partitions_are_merged_by_time(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, number: int

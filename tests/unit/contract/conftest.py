@@ -3,8 +3,8 @@
 A test takes `store`, which is empty. `@over(clusters="reason")` excludes a target, and says why. Apache Kafka and three
 replicas take seconds to start, so they run only with `--full`.
 
-A test that takes `store` or `connect` runs once with the blocking API, and once with asyncio (`tests.kit.awaiting`).
-`@blocking_only("reason")` excludes asyncio. Without `--full`, asyncio runs only on a file, and counts as `slow`.
+A test that takes `store` or `connect` has a case for the blocking API, and one for asyncio (`tests.kit.awaiting`).
+`@blocking_only("reason")` excludes asyncio. On a remote target, a run takes only one of the two (`tests.kit.tiers`).
 """
 
 import contextlib
@@ -21,6 +21,7 @@ from kafkalite.errors import GroupNotEmptyError, GroupNotFoundError
 from tests.conftest import SUPER_USERS
 from tests.kit.awaiting import running_loop
 from tests.kit.manual_clock import until
+from tests.kit.measured_costs import parameters_of
 from tests.unit.contract.kit import TARGETS, case
 
 OpenStore = Callable[..., kafkalite.Store]
@@ -92,18 +93,9 @@ def delete_groups(store: kafkalite.Store) -> bool:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the asyncio cases. Only those of this folder that use a file run without `--full`."""
-    if not isinstance(item, pytest.Function) or not hasattr(item, "callspec"):
-        return
-    parameters = item.callspec.params
-    if parameters.get("connect") != "asyncio":
-        return
-
-    item.add_marker(pytest.mark.real_time)
-    if parameters.get("target") == "file" and item.path.parent == Path(__file__).parent:
-        item.add_marker(pytest.mark.slow)
-    else:
-        item.add_marker(pytest.mark.full)
+    """Give the asyncio cases the system's clocks, because an event loop keeps its own time."""
+    if parameters_of(item).get("connect") == "asyncio":
+        item.add_marker(pytest.mark.real_time)
 
 
 @pytest.fixture(params=["blocking", "asyncio"])

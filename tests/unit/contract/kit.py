@@ -44,8 +44,6 @@ def case(name: str) -> object:
         marks += [pytest.mark.full, pytest.mark.xdist_group(name)]
     if name == "replicated":
         marks.append(pytest.mark.needs("etcd"))
-    if name in ("served", "plain"):
-        marks.append(pytest.mark.slow)  # these tests wait for librdkafka's timers
     if name not in LOCAL:
         marks.append(pytest.mark.real_time)
     return pytest.param(name, marks=marks)

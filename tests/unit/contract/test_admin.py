@@ -140,7 +140,6 @@ def test_brokers_count_their_partitions(target: str, store: kafkalite.Store) -> 
     until(lambda: added_counts() == expected_counts)
 
 
-@pytest.mark.slow
 def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
     orders = store.topic("orders", partitions=2, value=kafkalite.JSON)
     orders.append_many([{"item": "tea", "count": 1}, {"item": "jam", "count": 2}, {"item": "tea", "count": 4}])
@@ -153,8 +152,6 @@ def test_sql_and_arrow_read_topics(store: kafkalite.Store) -> None:
         assert sorted(table["count"].to_pylist()) == [1, 2, 4]
 
 
-@pytest.mark.slow
-@pytest.mark.matrix  # tests/integration/sql/test_network.py covers a served store
 def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> None:
     source = store.topic("source", value=kafkalite.JSON)
     statement = "INSERT INTO even SELECT n FROM source WHERE n % 2 = 0 EMIT CHANGES"
@@ -168,8 +165,6 @@ def test_a_streaming_insert_resumes_where_it_stopped(store: kafkalite.Store) -> 
     assert [record.value for record in output.read()] == [{"n": 2}, {"n": 4}, {"n": 6}]
 
 
-@pytest.mark.slow
-@pytest.mark.matrix
 def test_a_persistent_query_keeps_its_state_in_the_store(store: kafkalite.Store) -> None:
     from kafkalite.sql import QueryRunner
 

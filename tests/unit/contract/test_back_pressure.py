@@ -13,7 +13,6 @@ from kafkalite.errors import ConfigError, NotEnoughReplicasError, StoreFullError
 from tests.unit.contract.kit import only, over
 from tests.unit.storage.free_space_kit import BOUND, HALF, SIZE, fill, offer
 
-pytestmark = pytest.mark.slow
 bounded = over(clusters="Apache Kafka has no max_store_bytes")
 
 

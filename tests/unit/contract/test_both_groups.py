@@ -180,7 +180,6 @@ def test_a_record_that_is_removed_while_it_is_processed_gets_its_letter(store: S
     assert [(letter.key, letter.value) for letter in dead.read()] == [(b"k", b"bad")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_recreated", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_reading_to_the_end_stops_if_the_topic_is_deleted(store: Store, is_recreated: bool) -> None:
     jobs = store.topic("jobs")
@@ -198,7 +197,6 @@ def test_reading_to_the_end_stops_if_the_topic_is_deleted(store: Store, is_recre
         assert len(list(records)) < 40
 
 
-@pytest.mark.slow
 def test_a_letter_may_exceed_max_commit_bytes(store: Store, kind: Kind) -> None:
     original_settings = {name: store.settings[name] for name in ("segment_bytes", "max_commit_bytes")}
     store.alter(segment_bytes=MIB)  # the limit is checked when a commit needs a new segment

@@ -60,7 +60,6 @@ def is_apache_kafka(store: kafkalite.Store) -> bool:
     return store.admin.stats().journal_bytes is None
 
 
-@pytest.mark.slow
 def test_info_top_sql_and_metrics_describe_the_store(target: str, store: kafkalite.Store) -> None:
     run(target, "produce orders --create", '{"n": 1}\n{"n": 2}\n')
 

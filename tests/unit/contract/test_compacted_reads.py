@@ -230,7 +230,6 @@ def test_an_overtaken_arrow_stream_has_all_keys(store: Store) -> None:
     assert stream.read_all()["_key"].to_pylist() == list(KEYS)
 
 
-@pytest.mark.slow
 @only("file")  # a client would fetch all of so small a topic in advance
 @pytest.mark.parametrize("read", [plain, consumer_group, share_group])
 def test_a_read_that_cannot_catch_up_raises(store: Store, read: Read, monkeypatch: pytest.MonkeyPatch) -> None:

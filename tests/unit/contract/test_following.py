@@ -21,7 +21,7 @@ from tests.kit.following import count_calls, follow, scans, sleepers, until_scan
 from tests.kit.manual_clock import until
 from tests.unit.contract.kit import CLUSTERS, only
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, only("file", "served", "replicated", "kafka")]
+pytestmark = [pytest.mark.real_time, only("file", "served", "replicated", "kafka")]
 Topic = kafkalite.Topic[Any, Any]
 
 

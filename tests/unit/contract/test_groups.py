@@ -129,7 +129,6 @@ def test_latest_and_patterns(store: kafkalite.Store, topic: kafkalite.Topic[byte
         assert list(group.records(until="end")) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["raise", "skip", "dead_letter"])
 def test_undecodable_records(store: kafkalite.Store, policy: str) -> None:
     raw = store.topic("t")
@@ -330,7 +329,6 @@ def test_latest_is_where_the_group_first_started(
         assert values(group.records(until="end")) == "f"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reset", ["earliest", "latest"])
 def test_the_end_includes_an_added_partition_from_its_beginning(
     store: kafkalite.Store, topic: kafkalite.Topic[bytes, str], reset: str

@@ -66,7 +66,6 @@ def test_a_record_keeps_its_own_headers(store: Store, sends: list[SendInfo]) -> 
 
 
 @pytest.mark.parametrize("result", [ZeroDivisionError, {"a": 1}, {"a\0": "b"}, {"a": "\ud800"}, ["a"]], ids=ascii)
-@pytest.mark.matrix
 def test_a_failing_interceptor_is_logged_and_loses_no_record(
     store: Store, sends: list[SendInfo], result: Any, caplog: pytest.LogCaptureFixture
 ) -> None:

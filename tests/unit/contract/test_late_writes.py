@@ -12,7 +12,7 @@ from kafkalite.api.transaction import on_store_full, write_at_commit
 from kafkalite.errors import TransactionStateError
 from tests.unit.contract.kit import only
 
-pytestmark = [only("file", "served", "replicated"), pytest.mark.slow, pytest.mark.real_time]
+pytestmark = [only("file", "served", "replicated"), pytest.mark.real_time]
 
 
 @pytest.fixture

@@ -260,7 +260,6 @@ class TestInTheBackground:
             assert group.lag() == {FIRST_PARTITION: 5}
 
     @both_kinds
-    @pytest.mark.slow
     def test_a_waiting_member_raises_for_a_failure_that_no_thread_takes(self, stage: Stage, kind: str) -> None:
         with stage.member(kind) as group:
             group.poll()

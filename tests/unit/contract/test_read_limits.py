@@ -20,7 +20,7 @@ from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.system.clock import Deadline
 from tests.unit.contract.kit import CLUSTERS, blocking_only, only
 
-pytestmark = [pytest.mark.slow, blocking_only("a worker's member is always a blocking one")]
+pytestmark = blocking_only("a worker's member is always a blocking one")
 everywhere = only("file", "served", *CLUSTERS)
 
 MB = 1_000_000

@@ -192,7 +192,6 @@ def test_a_deferred_record_uses_no_delivery_and_holds_up_no_other(
     assert deliveries(other_jobs) == [(value, 1) for value in range(1, 6)]
 
 
-@pytest.mark.slow
 @not_on_kafka
 @pytest.mark.parametrize("limit", [1, 5])
 def test_priority_takes_the_topics_in_the_order_listed(store: Store, limit: int) -> None:

@@ -38,7 +38,6 @@ from tests.unit.contract.kit import (
 needs_kafkalite = over(clusters="Kafka has no key index, and cannot check a precondition")
 
 
-@pytest.mark.slow
 @needs_kafkalite
 @pytest.mark.parametrize("connect", ["blocking", pytest.param("asyncio", marks=pytest.mark.full)], indirect=True)
 def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkalite.Store) -> None:

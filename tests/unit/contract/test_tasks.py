@@ -15,7 +15,7 @@ from kafkalite.tasks import TaskContext, TaskFailedError, TaskNotFoundError, Tas
 from tests.unit.contract.kit import only
 from tests.unit.tasks.kit import declare, deliver, errors_of
 
-pytestmark = [only("file", "served", "replicated"), pytest.mark.slow, pytest.mark.real_time]
+pytestmark = [only("file", "served", "replicated"), pytest.mark.real_time]
 
 
 @pytest.fixture

@@ -38,7 +38,7 @@ from kafkalite.contrib.django.schedules import load_schedule
 from kafkalite.tasks.state import MAX_VALUE_BYTES
 from kafkalite.tasks.topics import LEVELS
 
-pytestmark = [pytest.mark.slow, pytest.mark.store("file")]
+pytestmark = pytest.mark.store("file")
 
 DoesNotExist = compat.tasks.exceptions.TaskResultDoesNotExist
 InvalidTask = getattr(compat.tasks.exceptions, "InvalidTask", None) or compat.tasks.exceptions.InvalidTaskError

@@ -53,7 +53,6 @@ def assert_all_flat(measure: Measure, store: Store, user: Store, operations: Map
     check_each(operations, check)
 
 
-@pytest.mark.slow
 def test_embedded_operations(open_store: OpenStore, tmp_path: Path) -> None:
     with metered() as measure:
         store = open_store(tmp_path / "store", durability="none")
@@ -71,7 +70,6 @@ def test_remote_operations(open_store: OpenStore) -> None:
             assert_all_flat(measure, store, remote, operations)
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 def test_kafka_apis(open_store: OpenStore) -> None:
     def prepared(key: int, store: Store) -> Callable[[], object]:

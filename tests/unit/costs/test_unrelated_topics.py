@@ -38,8 +38,6 @@ from tests.kit.large_store import A_YEAR, unique
 from tests.kit.manual_clock import ManualClock
 from tests.kit.wire_client import WireClient
 
-pytestmark = pytest.mark.slow(wine=True)
-
 MORE: Final = 60
 
 

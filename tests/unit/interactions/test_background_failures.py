@@ -34,7 +34,6 @@ def failing_once(owner: object, name: str, error: Exception) -> Iterator[list[ob
         yield results
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error", [StoreBusyError("not now"), ValueError("not now")])
 @pytest.mark.parametrize("task", ["flush", "linger", "heartbeat", "acknowledge"])
 def test_failed_library_task_is_logged_and_runs_again(

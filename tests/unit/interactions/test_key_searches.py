@@ -30,7 +30,7 @@ def local(open_store: OpenStore, tmp_path: Path) -> Store:
     return open_store(tmp_path / "shop.klite", durability="none")
 
 
-@pytest.fixture(params=["file", pytest.param("served", marks=[pytest.mark.slow, pytest.mark.real_time])])
+@pytest.fixture(params=["file", pytest.param("served", marks=pytest.mark.real_time)])
 def store(local: Store, request: pytest.FixtureRequest) -> Iterator[Store]:
     if request.param == "file":
         yield local
@@ -69,8 +69,7 @@ def same_rows(store: Store, condition: str, **types: Any) -> list[Any]:
     return results[0]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("policy", ["delete", pytest.param("compact", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("policy", ["delete", "compact"])
 def test_sql_finds_what_a_scan_finds(store: Store, local: Store, policy: str) -> None:
     twins(local, KEYS[:-1] if policy == "compact" else KEYS, cleanup_policy=policy)
     for condition in (
@@ -100,7 +99,6 @@ def test_sql_finds_every_spelling_of_a_key(local: Store) -> None:
             local.delete_topic(name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "count"), [("delete", 3), ("compact", 1)])
 def test_sql_costs_what_the_key_has(local: Store, policy: str, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """DuckDB's threads are not traced, so a scan's lines count only at times. This also counts its records."""
@@ -164,7 +162,6 @@ def test_the_console_finds_what_a_scan_finds(store: Store, local: Store, start: 
         assert len(indexed) == count
 
 
-@pytest.mark.slow
 def test_consume_and_the_console_cost_what_the_key_has(local: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kafkalite.console.search.SEARCH_SECONDS", math.inf)  # a timeout would add a page
     names = [crowded(local, size) for size in SIZES]

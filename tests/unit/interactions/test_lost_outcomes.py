@@ -18,8 +18,6 @@ from tests.unit.network.server.logs.transactions_kit import Producer
 from tests.unit.storage.kit import flip, frames_of, patch, values
 from tests.unit.storage.repair.repair_kit import BODY, reported
 
-pytestmark = pytest.mark.slow
-
 FIRST = "first"
 SECOND = "second"
 SEGMENT_BYTES = 512 * 1024

@@ -16,7 +16,6 @@ from tests.conftest import OpenStore
 JUNK = [b"", b"\xff", b"[]", b"{}", b"1e999", b"[" * 100_000, b'{"runs": [], "last": null, "source": 1, "next": 1e999}']
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 def test_malformed_query_entry(open_store: OpenStore, caplog: pytest.LogCaptureFixture) -> None:
     store = open_store(":memory:")

@@ -39,7 +39,7 @@ from tests.unit.network.server.kit import fetch
 from tests.unit.storage.cleaner.merging_kit import fill, seen, stored
 from tests.unit.storage.kit import abandon, copied, flip, frames_of, reboot
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", "directory", durability="interval")]
+pytestmark = pytest.mark.store("file", "directory", durability="interval")
 
 KEYS = (b"a", b"gone", b"b")
 

@@ -132,7 +132,6 @@ def test_every_read_survives_moves_after_each_lookup(store: Store, moves: int) -
         assert moving.failed_reads >= before + moves, name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("moves", [1, 2])
 @pytest.mark.parametrize("name", READS)
 def test_the_cleaner_runs_before_each_read_in_turn(

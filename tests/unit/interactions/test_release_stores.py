@@ -135,7 +135,6 @@ def test_a_store_has_what_its_release_read(
 @every_layout
 @pytest.mark.parametrize("state", ["closed", "killed"])
 @pytest.mark.real_time
-@pytest.mark.slow
 def test_applications_continue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, open_store: OpenStore, version: str, layout: str, state: str
 ) -> None:
@@ -202,7 +201,6 @@ def test_applications_continue(
 @every_layout
 @pytest.mark.parametrize("state", ["closed", "killed"])
 @pytest.mark.real_time
-@pytest.mark.slow
 def test_tasks_and_queues_continue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, open_store: OpenStore, version: str, layout: str, state: str
 ) -> None:

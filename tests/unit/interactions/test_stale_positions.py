@@ -86,7 +86,6 @@ def long(open_store: OpenStore, path: Path) -> tuple[Store, Callable[[], None]]:
     return store, lambda: store.topic("t").delete_records({0: 95})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reset", ["earliest", "latest", "error"])
 def test_an_overtaken_group_follows_auto_offset_reset(long: Any, reset: Any) -> None:
     store, overtake = long

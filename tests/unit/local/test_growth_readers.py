@@ -21,7 +21,7 @@ from tests.kit.cost import Cost, assert_flat, cost_of
 from tests.kit.internals import membership
 from tests.kit.manual_clock import ManualClock
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", durability="none")]
+pytestmark = pytest.mark.store("file", durability="none")
 
 Follow = Callable[[Topic[Any, Any]], Callable[[], list[Any]]]
 KINDS = ["consumer group", "share group", "reader"]

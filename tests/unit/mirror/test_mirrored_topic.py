@@ -65,7 +65,6 @@ EVENTS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "event", [pytest.param(name, marks=pytest.mark.needs(*["movable"] * ("restore" in name))) for name in EVENTS]
 )

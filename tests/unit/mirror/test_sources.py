@@ -15,8 +15,6 @@ from kafkalite.mirror import Mirror, Status, mirror, progress
 from tests.conftest import OpenStore
 from tests.unit.mirror.kit import OpenTransaction, offsets
 
-pytestmark = pytest.mark.slow(wine=True)
-
 YEAR_MS = 365 * 86_400_000
 Gateway = Callable[..., Store]
 

@@ -45,7 +45,6 @@ def printed(store: kafkalite.Store, value: bytes | None) -> Any:
 MANY = encoded("long", 100_000) + b"\0"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "data", "problem"),
     [
@@ -71,7 +70,6 @@ def test_invalid_avro(store: kafkalite.Store, append: Append, kind: Any, data: b
     assert problem in error
 
 
-@pytest.mark.slow
 def test_avro_is_read_as_fastavro_writes_it(store: kafkalite.Store, append: Append) -> None:
     schema = record(
         longs=array("long"),
@@ -87,7 +85,6 @@ def test_avro_is_read_as_fastavro_writes_it(store: kafkalite.Store, append: Appe
     assert printed(store, append(schema, blocks + b"\0\0\0")) == last | {"longs": [1, 2, 3]}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("schema", ['"bytes"', '{"type": "bytes"}'])
 def test_top_level_bytes_have_no_length(store: kafkalite.Store, client: SchemaRegistryClient, schema: str) -> None:
     serialize = AvroSerializer(client, schema)
@@ -131,7 +128,6 @@ def test_a_protobuf_time_out_of_range_nulls_only_its_column(
     assert "'f' cannot be decoded" in error
 
 
-@pytest.mark.slow
 def test_a_decimal_beyond_its_precision_is_not_rounded(store: kafkalite.Store, append: Append) -> None:
     schema = {"type": "bytes", "logicalType": "decimal", "precision": 2, "scale": 1}
     assert printed(store, append(record(d=schema), encoded("bytes", bytes([127])))) == {"d": "12.7"}

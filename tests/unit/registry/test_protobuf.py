@@ -31,7 +31,6 @@ def shop() -> Any:
     return compiled(SHOP, city=CITY)
 
 
-@pytest.mark.slow
 def test_protobuf_with_references_round_trips(shop: Any, registry: Registry, client: SchemaRegistryClient) -> None:
     with SchemaRegistryClient({"url": registry.url}) as other:
         for name, fields in (("shop.Order", {"city": {"name": "Oslo"}}), ("shop.Order.Refund", {"reason": "late"})):
@@ -145,7 +144,6 @@ def test_malformed_protobuf_sets_the_error(shop: Any, store: kafkalite.Store, cl
     assert list(store.sql("SELECT id, _error IS NULL FROM orders")) == [(1, True)] + [(None, False)] * 4
 
 
-@pytest.mark.slow
 def test_the_console_decodes_and_searches_keys_and_values(
     shop: Any, store: kafkalite.Store, client: SchemaRegistryClient
 ) -> None:

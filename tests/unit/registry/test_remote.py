@@ -14,7 +14,7 @@ from kafkalite.cli import cli
 from kafkalite.errors import StorePermissionError
 from kafkalite.registry import Registry
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+pytestmark = pytest.mark.real_time
 
 
 def login(name: str) -> dict[str, str]:

@@ -43,7 +43,6 @@ def avro(*fields: str, **more: Any) -> Schema:
     )
 
 
-@pytest.mark.slow
 def test_avro_goes_through_a_topic_and_back(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     serialize = AvroSerializer(client, avro("item").schema_str)
     topic = store.topic("orders")
@@ -52,7 +51,6 @@ def test_avro_goes_through_a_topic_and_back(store: kafkalite.Store, client: Sche
     assert client.get_subjects() == ["orders-value"]
 
 
-@pytest.mark.slow
 def test_json_schema_goes_through_a_topic_and_back(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     schema = json.dumps({"title": "Order", "type": "object", "properties": {"item": {"type": "string"}}})
     topic = store.topic("orders")
@@ -61,7 +59,6 @@ def test_json_schema_goes_through_a_topic_and_back(store: kafkalite.Store, clien
     assert [read(record.value, VALUE) for record in topic.read()] == [{"item": "tea"}]
 
 
-@pytest.mark.slow
 def test_equal_schemas_have_one_id_and_others_a_new_one(client: SchemaRegistryClient) -> None:
     first = client.register_schema("a", avro("x"))
     spaced = Schema(json.dumps(json.loads(avro("x").schema_str or ""), indent=4, sort_keys=True))
@@ -97,7 +94,6 @@ def test_any_schema_is_compatible_with_a_subject_that_has_none(client: SchemaReg
     assert not client.test_compatibility("new", avro("b"))
 
 
-@pytest.mark.slow
 def test_only_deleted_subjects_are_listed(client: SchemaRegistryClient, registry: Registry) -> None:
     for name in ("kept", "gone"):
         client.register_schema(name, avro("a"))
@@ -123,7 +119,6 @@ def test_lists_are_filtered_and_paged(client: SchemaRegistryClient, registry: Re
     assert call(registry, "GET", f"/schemas/ids/{schema_id}?fetchMaxId=false&subject=")[0] == 200  # as Java asks
 
 
-@pytest.mark.slow
 def test_the_schema_id_may_be_in_a_header(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     text = '{"type": "string"}'
     other = client.register_schema_full_response("a", Schema(text, "JSON"))
@@ -165,7 +160,6 @@ def test_latest_is_the_newest_version_that_is_not_deleted(registry: Registry, la
     assert [call(registry, method, path)[1]["error_code"] for method in ("GET", "DELETE")] == [40401] * 2
 
 
-@pytest.mark.slow
 def test_all_endpoints_refuse_the_same_schemas(registry: Registry) -> None:
     call(registry, "POST", "/subjects/known/versions", {"schema": USER})
     invalid = [
@@ -197,7 +191,6 @@ def test_a_reference_to_the_latest_version_is_pinned(client: SchemaRegistryClien
     assert [len(client.get_referenced_by("order", 2, offset=offset)) for offset in (0, 1)] == [1, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "accepted", "refused"),
     [  # version 1 has the field a, version 2 none
@@ -228,7 +221,6 @@ def test_compatibility_levels(
         assert raised.value.error_code == 409
 
 
-@pytest.mark.slow
 def test_a_schema_is_compatible_with_itself(client: SchemaRegistryClient) -> None:
     schema = Schema('{"allOf": [{"type": "object"}], "unevaluatedProperties": false}', "JSON")
     client.register_schema("s", schema)
@@ -248,7 +240,6 @@ def test_a_subjects_level_overrides_the_global_level(client: SchemaRegistryClien
     assert client.get_compatibility() == "FULL"
 
 
-@pytest.mark.slow
 def test_a_deleted_schema_is_found_by_its_id_until_it_is_deleted_for_good(registry: Registry) -> None:
     with SchemaRegistryClient({"url": registry.url}) as client:
         schema_id = client.register_schema("s", avro("a"))
@@ -267,7 +258,6 @@ def test_a_deleted_schema_is_found_by_its_id_until_it_is_deleted_for_good(regist
         assert client.get_versions("s") == [1]
 
 
-@pytest.mark.slow
 def test_schema_references(client: SchemaRegistryClient, registry: Registry) -> None:
     user_id = client.register_schema("user", Schema(USER))
     text = '{"type": "record", "name": "Order", "fields": [{"name": "by", "type": "User"}]}'
@@ -297,7 +287,6 @@ def test_a_read_only_registry_refuses_changes(client: SchemaRegistryClient) -> N
     assert client.register_schema("s", avro())
 
 
-@pytest.mark.slow(wine=True)
 @pytest.mark.parametrize(
     ("method", "path", "body", "code"),
     [
@@ -420,7 +409,6 @@ def test_the_first_user_makes_a_running_registry_require_logins(store: kafkalite
     assert status("changed") == 200
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 def test_schemas_are_read_while_a_registration_waits(store: kafkalite.Store, registry: Registry) -> None:
     with ThreadPoolExecutor(1) as thread:
@@ -485,7 +473,6 @@ def test_other_machines_need_users_and_tls(tmp_path: Path, store: kafkalite.Stor
                 client.get_subjects()
 
 
-@pytest.mark.slow
 def test_acls_for_the_topic_of_schemas_say_who_may_read_and_change_them(store: kafkalite.Store) -> None:
     for name in ("alice", "bob", "carol", "root"):
         store.admin.add_user(name, "secret")

@@ -45,7 +45,6 @@ def client(store: kafkalite.Store) -> Iterator[SchemaRegistryClient]:
         yield connected
 
 
-@pytest.mark.slow
 def test_values_in_avro_have_columns(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     orders = store.topic("orders")
     moment = {"type": "long", "logicalType": "timestamp-millis"}
@@ -62,7 +61,6 @@ def test_values_in_avro_have_columns(store: kafkalite.Store, client: SchemaRegis
     assert [row["item"] for row in orders.to_arrow().read_all().to_pylist()] == ["tea", "pot", "cup", None, None]
 
 
-@pytest.mark.slow
 def test_schemas_may_refer_to_others_and_be_json(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     orders = store.topic("orders")
     client.register_schema("city", Schema(json.dumps(CITY), "AVRO"))
@@ -122,7 +120,6 @@ def test_avro_types_become_sql_types(store: kafkalite.Store, client: SchemaRegis
     assert {name: row[name] for name in columns} == value
 
 
-@pytest.mark.slow
 def test_a_schema_that_the_sample_misses_widens_the_columns(
     store: kafkalite.Store, client: SchemaRegistryClient
 ) -> None:
@@ -168,7 +165,6 @@ def test_a_json_schema_gives_the_types(store: kafkalite.Store, client: SchemaReg
     assert list(store.sql("SELECT hour(time), typeof(amount) FROM orders")) == [(12, "DOUBLE")]
 
 
-@pytest.mark.slow
 def test_an_unknown_schema_is_an_error_that_names_the_record(store: kafkalite.Store) -> None:
     store.topic("orders").append_many([b'{"n": 1}', header(99) + b"tea"], keys=[b"a", b"b"])
     for query in ("SELECT sum(n) FROM orders", "SELECT n FROM orders WHERE n = 1", "SELECT other FROM orders"):

@@ -14,7 +14,7 @@ from tests.unit.sql.changes_kit import shop, take
 
 __all__ = ["shop"]  # fixtures
 
-pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
+pytestmark = pytest.mark.store("memory")
 
 pytest.importorskip("duckdb")
 

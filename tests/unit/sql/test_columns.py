@@ -24,8 +24,6 @@ from kafkalite.formats.tables.layout import Layout
 from kafkalite.sql.columns import declared_types, type_name
 from kafkalite.sql.topics import SourceTopic
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 22
 PADDING = 6
 """The number of ordinary records that keep another one out of the sample."""

@@ -13,8 +13,6 @@ import pyarrow as pa
 
 from tests.unit.sql.kit import catch_up
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def store(open_store: Callable[..., kafkalite.Store]) -> kafkalite.Store:

@@ -22,7 +22,7 @@ from kafkalite.system import clock
 from tests.kit.manual_clock import until
 from tests.unit.sql.kit import LARGE, TOTALS, catch_up, latest
 
-pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
+pytestmark = pytest.mark.store("memory")
 
 Open = Callable[..., kafkalite.Store]
 

@@ -14,7 +14,7 @@ from kafkalite.sql.ksql import SPELLINGS
 from tests.kit.table import check_each
 from tests.unit.sql.kit import catch_up, latest
 
-pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
+pytestmark = pytest.mark.store("memory")
 
 CHANGE = {"ts_ms": 1500, "path": "ts_ms", "source": {"ts_ms": 1000, "db": {"name": "shop"}}, "tags": ["x"]}
 
@@ -24,7 +24,6 @@ def forms(select: str) -> list[str]:
     return [select, f"{select} EMIT CHANGES", f"INSERT INTO out {select} EMIT CHANGES"]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("is_declared", [True, False])
 def test_what_duckdb_would_misread_is_refused(store: kafkalite.Store, is_declared: bool) -> None:
     store.topic("changes", value=kafkalite.JSON).append(CHANGE)
@@ -136,7 +135,6 @@ BY_OFFSET = """
 """
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "first", "second"),
     [

@@ -21,7 +21,7 @@ from tests.kit.stalls import stalled_flushes
 from tests.unit.sql.kit import latest
 from tests.unit.sql.persistent_kit import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
 
-pytestmark = [pytest.mark.slow, pytest.mark.store("memory")]
+pytestmark = pytest.mark.store("memory")
 
 
 def test_replace_continues_at_the_same_offsets(store: kafkalite.Store) -> None:

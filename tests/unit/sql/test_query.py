@@ -24,7 +24,6 @@ def test_a_topic_is_a_table(store: kafkalite.Store) -> None:
     assert list(result) == [("pot", 34, 841.5), ("tea", 66, 1633.5)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "count"),
     [
@@ -101,7 +100,6 @@ def test_a_query_sees_what_was_there_at_the_call(store: kafkalite.Store) -> None
     assert sum(1 for _ in result) == 100
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "error", "message"),
     [
@@ -129,7 +127,6 @@ def test_invalid_statements_are_refused(
         list(store.sql(text))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
@@ -218,7 +215,6 @@ def test_a_field_may_be_null_at_both_ends(store: kafkalite.Store) -> None:
     assert list(store.sql("SELECT x->>0 FROM other WHERE x IS NOT NULL")) == [("1",)]
 
 
-@pytest.mark.slow
 @pytest.mark.needs("proc")
 def test_an_error_leaves_no_threads(store: kafkalite.Store) -> None:
     """DuckDB's threads end with its database, which an error must not keep until the next garbage collection."""

@@ -12,8 +12,6 @@ pytest.importorskip("duckdb")
 from kafkalite.formats.tables.readers import read_ranges
 from kafkalite.sql import stored
 
-pytestmark = pytest.mark.slow(wine=True)
-
 Open = Callable[..., kafkalite.Store]
 Range = tuple[int, int, int]
 

@@ -60,7 +60,6 @@ def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkey
     assert copied(store) == list(range(6))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_statement_that_retention_overtakes_stops(store: kafkalite.Store, is_running: bool) -> None:
     add(store, range(2))
@@ -77,7 +76,6 @@ def test_a_statement_that_retention_overtakes_stops(store: kafkalite.Store, is_r
     assert next(store.sql("SHOW QUERIES"))["status"] == "ok"
 
 
-@pytest.mark.slow(wine=True)
 @pytest.mark.parametrize("deleted", [b"0", b"unknown"])
 @pytest.mark.parametrize("later", [range(0), range(5, 7)])
 def test_a_statement_that_has_missed_a_tombstone_stops(
@@ -119,7 +117,6 @@ def test_a_joined_topic_is_loaded_again_if_a_tombstone_may_be_gone(
     assert next(rows) == (1, "old")
 
 
-@pytest.mark.slow
 def test_a_table_refuses_a_key_in_two_partitions(store: kafkalite.Store) -> None:
     statement = "INSERT INTO out SELECT count(*) AS n FROM t EMIT CHANGES"
     store.topic("t", partitions=3, cleanup_policy="compact")

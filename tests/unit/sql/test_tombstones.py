@@ -23,7 +23,6 @@ def events(store: kafkalite.Store) -> kafkalite.Topic[bytes, Any]:
     return topic
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("events")
 def test_only_a_query_that_can_tell_them_from_rows_has_tombstones(store: kafkalite.Store) -> None:
     def check(text: str, expected: int) -> None:
@@ -56,7 +55,6 @@ def test_an_empty_value_and_json_null_are_not_tombstones(store: kafkalite.Store)
     assert list(store.sql("SELECT _is_tombstone FROM events")) == [(False,), (False,), (True,)]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("events")
 def test_a_persistent_query_that_keeps_the_key_forwards_them_in_order(store: kafkalite.Store) -> None:
     def check(select: str, expected: str) -> None:

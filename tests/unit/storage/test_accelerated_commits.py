@@ -31,7 +31,7 @@ from tests.unit.aio.kit import soon
 from tests.unit.storage import kit
 from tests.unit.storage.kit import LOG, Fault
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.needs("accelerator")]
+pytestmark = pytest.mark.needs("accelerator")
 
 Topic = kafkalite.Topic[Any, Any]
 

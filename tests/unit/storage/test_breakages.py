@@ -138,7 +138,6 @@ def test_uncommitted_frames_never_duplicate_an_offset(path: Path, tmp_path: Path
         assert again.check().ok
 
 
-@pytest.mark.slow
 def test_torn_index_pages(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A power cut leaves each page of the index old or new: it is not even opened, the answers are right."""
     store = kafkalite.connect(path, durability="none")

@@ -67,7 +67,6 @@ def test_a_group_is_one_transaction_and_one_write(engine: Engine) -> None:
     assert all(operation.is_done and operation.error is None for operation in operations)
 
 
-@pytest.mark.slow
 def test_other_threads_append_only_queued_operations(engine: Engine) -> None:
     committer = engine.committer
     never_queued = StoreBusyError("busy")
@@ -345,7 +344,6 @@ def test_commit_near_the_remaining_segment_size(engine: Engine, more: int) -> No
     assert read(engine, "t")[1:] == [b"next", b"last"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [600 * 1024, 3 << 20, 40 << 20])
 def test_a_commit_larger_than_a_segment_gets_one_of_its_own(engine: Engine, size: int) -> None:
     catalog_changes.create_topic(engine, "t", 1, {})

@@ -119,7 +119,6 @@ def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, 
     assert at > (15 if takes_all and accelerator.is_enabled else 50)  # C has no such moments
 
 
-@pytest.mark.slow
 def test_interrupt_during_map_growth_loses_and_duplicates_nothing(
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
@@ -133,7 +132,6 @@ def _decided(appends: Sequence[Append]) -> Operation:
     return Operation(decide=lambda _: appends)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("rolls", [False, True])
 def test_commit_killed_at_every_step_is_atomic(engine: Engine, rolls: bool) -> None:
     """What the killed one leaves is written over by the next; the engine stays, as another process' would."""

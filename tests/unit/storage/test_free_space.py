@@ -14,8 +14,6 @@ from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.free_space_kit import BOUND, HALF, fill, offer
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def store(open_store: OpenStore, path: Path) -> kafkalite.Store:

@@ -21,8 +21,6 @@ from tests.conftest import OpenStore
 from tests.kit.small_store import journal_files
 from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill, size_of
 
-pytestmark = pytest.mark.slow
-
 
 class Gateway:
     """A bounded store with a steady workload, and the model of its records."""

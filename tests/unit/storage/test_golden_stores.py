@@ -11,8 +11,6 @@ from kafkalite.storage.journal import superblock
 from tests.conftest import OpenStore
 from tests.kit.golden_stores import ARCHIVES, DUE, LAYOUTS, TIMESTAMP_MS
 
-pytestmark = pytest.mark.slow
-
 STORES = {path: (int(path.name.split("-")[1]), int(path.name.split("-")[3])) for path in sorted(ARCHIVES.iterdir())}
 """The format and the index schema of each archive."""
 

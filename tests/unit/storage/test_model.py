@@ -8,10 +8,7 @@ from hypothesis import settings
 
 from tests.unit.storage.model_kit import StoreMachine, _run
 
-pytestmark = pytest.mark.slow(wine=True)
 
-
-@pytest.mark.matrix
 @pytest.mark.parametrize("durability", ["commit", "interval", "none"])
 @pytest.mark.parametrize("layout", ["file", "directory", "memory"])
 def test_store_matches_the_model(layout: str, durability: str) -> None:

@@ -21,7 +21,6 @@ def remove(path: Path) -> None:
         shutil.rmtree(file) if file.is_dir() else file.unlink()
 
 
-@pytest.mark.slow
 def test_moved_store_continues_and_never_touches_a_new_store_at_its_old_path(
     path: Path, tmp_path: Path, open_store: OpenStore
 ) -> None:

@@ -42,8 +42,6 @@ from tests.unit.storage.opening_kit import NAMES, content, filled, holds, rebuil
 
 __all__ = ["rebuilds"]  # fixtures
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 # Creation
 

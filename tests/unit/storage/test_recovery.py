@@ -159,8 +159,6 @@ def test_a_store_of_many_segments(path: Path, monkeypatch: pytest.MonkeyPatch) -
 # Recovery interrupted
 
 
-@pytest.mark.slow
-@pytest.mark.matrix
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_a_recovery_interrupted_at_every_step_is_repeated_with_the_same_result(
     path: Path, tmp_path: Path, durability: str
@@ -198,7 +196,6 @@ def test_a_recovery_on_a_full_disk_changes_nothing(path: Path, tmp_path: Path, m
 # Torn tails
 
 
-@pytest.mark.slow
 def test_frame_torn_at_every_eighth_byte_is_truncated(path: Path, tmp_path: Path) -> None:
     crashed(path, names=[b"a" * 50, b"b" * 50])
     last = user_frames(path)[-1]
@@ -209,7 +206,6 @@ def test_frame_torn_at_every_eighth_byte_is_truncated(path: Path, tmp_path: Path
         assert recovered(place) == [b"a" * 50], kept
 
 
-@pytest.mark.slow
 def test_torn_tail_of_a_store_that_flushes_at_close_is_truncated_at_the_tear(path: Path, tmp_path: Path) -> None:
     crashed(path, "none")
     for number, stored in enumerate(user_frames(path)):
@@ -270,7 +266,6 @@ def test_uncommitted_group_is_recovered_atomically(path: Path, tmp_path: Path) -
     assert recovered(path) == [b"before"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at", [1, 2, 3, 4])
 def test_a_roll_killed_at_every_step(path: Path, tmp_path: Path, at: int) -> None:
     store = kafkalite.connect(path)

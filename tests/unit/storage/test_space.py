@@ -33,7 +33,6 @@ def store(open_store: Open, path: Path) -> kafkalite.Store:
     return open_store(path, max_store_bytes=BOUND, durability="none")
 
 
-@pytest.mark.slow
 def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: kafkalite.Store, path: Path) -> None:
     clicks = store.topic("clicks", retention_bytes=MIB)
     kept = store.topic("kept")
@@ -46,7 +45,6 @@ def test_records_pass_through_a_small_store_without_a_regular_cleaning(store: ka
     assert len(list(clicks.read())) >= MIB // len(VALUE)
 
 
-@pytest.mark.slow
 def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
     store: kafkalite.Store, path: Path
 ) -> None:
@@ -79,7 +77,6 @@ def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_holes", [True, False])
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_reopening_a_full_store_does_not_use_up_its_reserve(
@@ -108,7 +105,6 @@ def test_reopening_a_full_store_does_not_use_up_its_reserve(
         store.topic("t").append(VALUE)
 
 
-@pytest.mark.slow
 def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafkalite.Store, path: Path) -> None:
     table = store.topic("table", cleanup_policy="compact", min_cleanable_dirty_ratio=1.0)
     chooser = random.Random(1)
@@ -121,7 +117,6 @@ def test_a_compacted_topic_is_compacted_before_an_append_is_refused(store: kafka
     assert {record.key: record.value for record in table.read()} == latest
 
 
-@pytest.mark.slow(wine=True)
 def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: kafkalite.Store, path: Path) -> None:
     burst = store.topic("burst", key_index=True)
     index = resolve(path).index
@@ -139,7 +134,6 @@ def test_an_index_that_grew_in_a_burst_shrinks_when_its_space_is_needed(store: k
         assert len(list(group.records(until="end"))) == count
 
 
-@pytest.mark.slow
 def test_an_index_that_another_process_keeps_from_shrinking_takes_nothing_from_the_reserve(
     store: kafkalite.Store, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,7 +158,6 @@ def test_an_index_within_its_first_map_is_not_copied(store: kafkalite.Store, pat
     assert (disk.path_identity(resolve(path).index), disk.path_size(resolve(path).reserve)) == before
 
 
-@pytest.mark.slow
 def test_a_bound_that_is_set_later_frees_large_segments(open_store: Open, path: Path) -> None:
     store = open_store(path, durability="none")
     if path.is_file() and not has("holes"):
@@ -211,7 +204,6 @@ def test_an_operation_that_frees_space_overtakes_another_threads_append_that_nee
     assert engine.commit(waiting).offsets == [topic.end_offsets()[0] - 1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_shuffled", [False, True])
 def test_a_store_that_is_full_of_scheduled_records_delivers_all(
     store: kafkalite.Store, path: Path, manual_clock: ManualClock, is_shuffled: bool
@@ -227,7 +219,6 @@ def test_a_store_that_is_full_of_scheduled_records_delivers_all(
     assert topic.end_offsets() == {0: 10 * count}
 
 
-@pytest.mark.slow(wine=True)
 @pytest.mark.parametrize("settings", [{}, {"retention_bytes": 200_000}], ids=["permanent", "retention"])
 def test_an_accepted_scheduled_record_has_room_for_its_delivery(
     store: kafkalite.Store, path: Path, manual_clock: ManualClock, settings: dict[str, int]
@@ -241,7 +232,6 @@ def test_an_accepted_scheduled_record_has_room_for_its_delivery(
     assert topic.end_offsets() == {0: count}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("deleted", ["groups", "topic"])
 @pytest.mark.parametrize("state", ["offsets", "retries"])
 def test_a_store_that_groups_have_filled_can_delete_them(
@@ -285,7 +275,6 @@ def test_the_scheduled_records_of_a_deleted_topic_give_way_at_once(store: kafkal
     other.append_many([VALUE] * 20)
 
 
-@pytest.mark.slow
 def test_acknowledgments_of_a_full_store_never_use_up_its_reserve(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s.klite", max_store_bytes=BOUND, durability="none")
     topic = store.topic("t", merge_batches=False)
@@ -297,7 +286,6 @@ def test_acknowledgments_of_a_full_store_never_use_up_its_reserve(open_store: Op
     assert record.offset == count - 1
 
 
-@pytest.mark.slow
 def test_a_rebuilt_index_is_shrunk_to_fit_the_bound(store: kafkalite.Store, open_store: Open, path: Path) -> None:
     topic = store.topic("t", key_index=True)
     chooser = random.Random(1)
@@ -322,7 +310,6 @@ def test_a_store_whose_index_grows_first_gets_its_reserve(open_store: Open, path
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1000, 150_000])
 def test_the_cleaner_begins_no_rewrite_that_it_cannot_finish(store: kafkalite.Store, size: int) -> None:
     """An unfinished one frees nothing. It used up the reserve, and then no scheduled record could be delivered."""

@@ -26,8 +26,6 @@ from tests.unit.storage.tombstones_kit import (
     fill_table,
 )
 
-pytestmark = pytest.mark.slow
-
 PAGE_FACTOR = mmap.PAGESIZE // 4096
 """Each scattered key changes a page of the index. With larger pages, as on macOS, fewer keys fit into one commit."""
 

@@ -141,7 +141,6 @@ def test_ctrl_c_while_waiting_for_tasks_is_raised_as_such(monkeypatch: pytest.Mo
     assert tasks.finish(PATIENCE)
 
 
-@pytest.mark.slow
 def test_a_wait_ends_even_if_its_timeout_passes_as_it_begins() -> None:
     """With `SimpleQueue.get` alone, one of a few hundred such waits lasts until the next item."""
     queue = SimpleQueue[int]()

@@ -67,8 +67,6 @@ def damage_and_repair(path: Path) -> None:
 
 @pytest.mark.parametrize("store_name", ["s.klite", "s"])
 @pytest.mark.parametrize("plant", PLANTS)
-@pytest.mark.matrix
-@pytest.mark.slow
 def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) -> None:
     outside = outside_directory(tmp_path)
     template = tmp_path / "template"

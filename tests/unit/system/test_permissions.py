@@ -27,7 +27,6 @@ def _usual_umask() -> Iterator[None]:
     os.umask(before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "of_directories"), [(0o600, 0o700), (0o660, 0o770), (0o640, 0o750)])
 @pytest.mark.parametrize("name", ["s.klite", "s"])
 def test_every_file_gets_the_mode_of_the_store(tmp_path: Path, name: str, mode: int, of_directories: int) -> None:

@@ -14,7 +14,6 @@ from kafkalite.tasks import Task, TaskContext, TaskResult, Tasks
 from tests.kit.manual_clock import ManualClock
 from tests.unit.tasks.kit import declare, deliver, random_text
 
-pytestmark = pytest.mark.slow
 TTL = timedelta(seconds=1)
 
 

@@ -17,14 +17,12 @@ from tests.unit.tasks.kit import DAY, LARGE_TEXT, declare, deliver, lose_worker
 from tests.unit.tasks.workload import Workload
 
 
-@pytest.mark.slow
 def test_counts_follow_a_model(app: Tasks, manual_clock: ManualClock, seed: int) -> None:
     Workload(app, manual_clock, seed).run(400)
 
     assert counting.stored_correction(app.task_store.topics) == 0
 
 
-@pytest.mark.slow
 def test_a_recount_accounts_for_foreign_writes(app: Tasks, manual_clock: ManualClock, seed: int) -> None:
     topics = app.task_store.topics
     task = declare(app, lambda: 1)
@@ -43,7 +41,6 @@ def test_a_recount_accounts_for_foreign_writes(app: Tasks, manual_clock: ManualC
     Workload(app, manual_clock, seed).run(100)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["tally", "running", "keys", "successful", "failed", "unfinished"])
 def test_counts_survive_the_deletion_of_a_topic(app: Tasks, manual_clock: ManualClock, seed: int, name: str) -> None:
     Workload(app, manual_clock, seed).run(40)
@@ -111,7 +108,6 @@ def start_pool(app: Tasks) -> None:
         pool.run(TaskStore(app.store), lambda: app._runner().handle, ["default"], finds_queues=True, names=["job"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operation", [Tasks.counts, find_running, start_pool])
 def test_the_cost_does_not_depend_on_backlog_or_history(tmp_path: Path, operation: Callable[[Tasks], object]) -> None:
     costs = []

@@ -74,7 +74,6 @@ def warnings(caplog: pytest.LogCaptureFixture) -> Callable[[], str]:
         ("03-29", "30 2 * * *", ["01:00"]),
     ],
 )
-@pytest.mark.slow
 def test_each_due_time_runs_once_when_the_clocks_change(
     site: Site, day: str, expression: str, expected: list[str]
 ) -> None:
@@ -148,7 +147,6 @@ def test_an_unfinished_run_skips_the_next_with_a_warning(site: Site, warnings: C
     assert site.finish_runs() == ["01-01 03:00"]
 
 
-@pytest.mark.slow
 def test_the_warnings_about_a_hanging_run_are_limited(site: Site, warnings: Callable[[], str]) -> None:
     pool = site.start_pool("01-01 00:00:00", "* * * * * *")
     site.tick("01-01 00:00:01", pool)

@@ -11,8 +11,6 @@ from kafkalite.tasks import TaskResult, Tasks, display
 from kafkalite.tasks.queues import Subscription
 from tests.unit.tasks.kit import declare, deliver, lose_worker, redeployed, throw
 
-pytestmark = pytest.mark.slow
-
 
 def waiting_for(app: Tasks, result: TaskResult[Any]) -> str:
     cause: str = display.describe_fully(app.task_store, result.state)["waiting_for"]

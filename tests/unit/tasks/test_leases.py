@@ -23,7 +23,6 @@ from kafkalite.workers.control import PoolControl, RunningJob
 from tests.kit.manual_clock import ManualClock
 from tests.unit.tasks.kit import declare, deliver, entries, errors_of, start_with_lease
 
-pytestmark = pytest.mark.slow
 IDS = WorkerIds("host", "pool")
 PID = 7
 

@@ -31,7 +31,6 @@ def apply_ttl(app: Tasks, name: str, days: int) -> TaskStore:
     return tasks
 
 
-@pytest.mark.slow
 def test_only_finished_tasks_expire_and_their_arguments_with_them(app: Tasks, manual_clock: ManualClock) -> None:
     tasks = app.task_store
     task = declare(app, lambda text: text.count("x"))
@@ -59,7 +58,6 @@ def test_only_finished_tasks_expire_and_their_arguments_with_them(app: Tasks, ma
 
 
 @pytest.mark.parametrize(("ttl_days", "waited_days", "kept_count"), [(1, 4, 1), (30, 8, 3)])
-@pytest.mark.slow
 def test_arguments_expire_by_the_current_ttl(
     app: Tasks, manual_clock: ManualClock, ttl_days: int, waited_days: int, kept_count: int
 ) -> None:
@@ -151,7 +149,6 @@ def fill(app: Tasks) -> None:
                 filler.append(os.urandom(size))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("uses_transaction", [False, True])
 def test_the_oldest_results_make_room_for_new_ones(
     bounded: Tasks, caplog: pytest.LogCaptureFixture, uses_transaction: bool
@@ -183,7 +180,6 @@ def test_the_oldest_results_make_room_for_new_ones(
         results[0].get()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("argument_bytes", "result_bytes"), [(0, 100_000), (100_000, 0)])
 @pytest.mark.parametrize("is_like_large_store", [False, True])
 def test_the_oldest_results_make_room_for_new_tasks(
@@ -202,7 +198,6 @@ def test_the_oldest_results_make_room_for_new_tasks(
     assert 0 < largest_drop(kept_counts) < MAX_DELETED_PER_WRITE
 
 
-@pytest.mark.slow
 def test_a_client_that_may_not_clean_does_not_delete_all_results(bounded: Tasks) -> None:
     task = declare(bounded, lambda _text: 1)
 
@@ -213,7 +208,6 @@ def test_a_client_that_may_not_clean_does_not_delete_all_results(bounded: Tasks)
     assert bounded.counts()["SUCCESSFUL"] > 40
 
 
-@pytest.mark.slow
 def test_large_arguments_make_room_for_a_result(bounded: Tasks) -> None:
     result = declare(bounded, lambda: random_text(100_000), "render").enqueue()
     task = declare(bounded, lambda _text: 1)
@@ -226,7 +220,6 @@ def test_large_arguments_make_room_for_a_result(bounded: Tasks) -> None:
     assert 36 - MAX_DELETED_PER_WRITE < bounded.counts()["SUCCESSFUL"] < 36
 
 
-@pytest.mark.slow
 def test_tasks_can_be_canceled_in_a_full_store_without_results(bounded: Tasks) -> None:
     task = declare(bounded, lambda: 1)
     ready, running = (task.enqueue() for _ in range(2))
@@ -240,7 +233,6 @@ def test_tasks_can_be_canceled_in_a_full_store_without_results(bounded: Tasks) -
     assert bounded.counts()["FAILED"] == 2
 
 
-@pytest.mark.slow
 def test_small_results_are_not_deleted_for_a_backlog(bounded: Tasks) -> None:
     task = declare(bounded, lambda _text: 1)
     result = task.enqueue("")
@@ -253,7 +245,6 @@ def test_small_results_are_not_deleted_for_a_backlog(bounded: Tasks) -> None:
     assert result.get() == 1
 
 
-@pytest.mark.slow
 def test_a_stopping_pool_does_not_wait_for_space(
     bounded: Tasks, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -269,7 +260,6 @@ def test_a_stopping_pool_does_not_wait_for_space(
     assert "is dropped, because the store is full" in caplog.text
 
 
-@pytest.mark.slow
 def test_a_task_that_cannot_fit_deletes_no_results(tmp_path: Path) -> None:
     with closing(Tasks(tmp_path / "jobs.klite", config={"max_store_bytes": 8 << 20})) as app:
         task = declare(app, lambda _text: random_text(100_000))

@@ -122,7 +122,6 @@ def test_a_run_that_uses_no_attempt_is_in_the_state_and_the_log(
 
 
 @pytest.mark.parametrize("kind", [StorePermissionError, UnknownTopicError, RecordTooLargeError])
-@pytest.mark.slow
 def test_a_permanent_error_is_not_an_outage(app: Tasks, kind: type[Exception]) -> None:
     errors = [kind("refused"), DeliveryError("", ((None, KafkaTimeoutError()), (None, kind("refused"))))]
     task = declare(app, lambda index: throw(errors[index]))
@@ -252,7 +251,6 @@ def takes_text(value: str) -> None: ...
     ("old_function", "reason"),
     [(None, "no task 'job'"), (lambda other: None, "unexpected keyword"), (takes_text, "does not match")],
 )
-@pytest.mark.slow
 def test_a_task_that_a_worker_cannot_run_stays_ready(
     app: Tasks, manual_clock: ManualClock, old_function: Any, reason: str, delivery_count: int
 ) -> None:
@@ -279,7 +277,6 @@ def test_a_task_that_a_worker_cannot_run_stays_ready(
     assert abandoned.status == "FAILED"
 
 
-@pytest.mark.slow
 def test_many_unknown_tasks_leave_a_worker_time_for_the_others(app: Tasks, manual_clock: ManualClock) -> None:
     task = declare(app, lambda: 1)
     results = [task.enqueue() for _ in range(200)]
@@ -295,7 +292,6 @@ def test_many_unknown_tasks_leave_a_worker_time_for_the_others(app: Tasks, manua
     assert end_offsets[1] == end_offsets[2]
 
 
-@pytest.mark.slow
 def test_a_malformed_state_fails_only_its_task(app: Tasks) -> None:
     task = declare(app, lambda: 1)
     states = app.task_store.topics.states
@@ -330,7 +326,6 @@ def test_a_malformed_state_fails_only_its_task(app: Tasks) -> None:
 
 
 @pytest.mark.parametrize("error", [None, ValueError(), DoNotRetry(), Defer(0), KafkaTimeoutError()])
-@pytest.mark.slow
 def test_a_cancellation_replaces_any_outcome(
     app: Tasks, caplog: pytest.LogCaptureFixture, error: Exception | None
 ) -> None:
@@ -445,7 +440,6 @@ def test_an_outcome_survives_a_failed_commit(
     assert result.state.reruns == rerun_count
 
 
-@pytest.mark.slow
 def test_a_conflict_that_never_ends_does_not_occupy_the_worker(app: Tasks, caplog: pytest.LogCaptureFixture) -> None:
     ledger = app.store.topic("ledger", key_index=True)
 
@@ -466,7 +460,6 @@ def test_a_conflict_that_never_ends_does_not_occupy_the_worker(app: Tasks, caplo
 
 
 @pytest.mark.parametrize("is_topic_busy", [False, True])
-@pytest.mark.slow
 def test_a_task_that_expects_a_wrong_offset_does_not_succeed(app: Tasks, is_topic_busy: bool) -> None:
     ledger = app.store.topic("ledger")
 

@@ -76,7 +76,6 @@ def test_an_unusable_topic_is_reported_at_the_start(store: kafkalite.Store, grou
         queue.run(handle)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("granted", [[], ["WRITE"], ["CREATE", "DESCRIBE"]], ids=str)
 def test_a_missing_right_is_reported_at_the_start(open_store: OpenStore, granted: list[Any]) -> None:
     served = open_store(":memory:")

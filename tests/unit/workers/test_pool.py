@@ -170,7 +170,6 @@ def test_a_run_to_the_end_does_not_wait_for_a_topic(store: kafkalite.Store) -> N
         store.consumer_group("g", "later").run(handle, until="end")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("module", ["socket", "threading"])
 def test_a_process_that_gevent_has_patched_is_refused(store: kafkalite.Store, module: str) -> None:
     group = store.consumer_group("g", fill(store, [b"a"]))

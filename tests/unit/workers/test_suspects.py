@@ -20,7 +20,6 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.workers.kit import fill, store
 
 __all__ = ["store"]
-pytestmark = pytest.mark.slow
 
 
 LOG_ID = 1

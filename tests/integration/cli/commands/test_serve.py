@@ -28,7 +28,6 @@ def environment() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT])
-@pytest.mark.matrix
 def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> None:
     command = [sys.executable, "-m", "kafkalite", "serve", str(path), "--port", "0", "-c", "num.partitions=2"]
     command += ["--registry-port", "0", "-c", "super.users=User:ANONYMOUS"]
@@ -52,7 +51,6 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
 
 
 @pytest.mark.parametrize("ending", ["SIGTERM", "SIGINT", "SIGHUP"])
-@pytest.mark.matrix
 def test_a_store_in_memory_prints_its_addresses_and_leaves_nothing(tmp_path: Path, ending: str) -> None:
     command = [sys.executable, "-m", "kafkalite", "serve", ":memory:", "--port", "0", "--registry-port", "0"]
     command += ["--http-port", "0", "-c", "node.id=7", "-c", "log.retention.check.interval.ms=500"]

@@ -121,7 +121,6 @@ def test_failed_records_go_to_the_dead_letter_topic(directory: Path, orders: Pat
         assert sorted(record.value or b"" for record in store.topic("failed").read()) == [b"a", b"b", b"c", b"d", b"e"]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_first_signal_finishes_the_in_flight_record_with_status_0(
     waiting: "subprocess.Popen[str]", directory: Path, number: signal.Signals

@@ -151,7 +151,6 @@ def test_data_without_lines_is_refused(temporary: Path, tmp_path: Path) -> None:
     assert "holds no flights" in done.stderr
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("after", ["UA 1545 to IAH", "expected_key_offset=last", "27,004 departures"])
 def test_ctrl_c_exits_with_130_and_leaves_no_output_files_or_children(temporary: Path, after: str) -> None:
     process = subprocess.Popen(

@@ -71,7 +71,6 @@ def test_piped_output_is_plain_and_fits_80_columns(january: Flights) -> None:
         assert expected in text
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("width", [20, 40, 49, 50, 60, 72, 80, 200])
 def test_every_width_keeps_the_numbers_and_the_tables_within_it(january: Flights, width: int) -> None:
     text = printed(january, width)

@@ -17,7 +17,6 @@ from tests.kit.ports import reserve_host_ports
 pytestmark = needs_etcd
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["a", "b"], ids=["leader", "follower"])
 def test_a_running_host_is_replaced(hosts: Hosts, name: str) -> None:
     hosts.start("abc")

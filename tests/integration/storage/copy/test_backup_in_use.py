@@ -43,7 +43,6 @@ def rows(path: Path) -> dict[int, list[kafkalite.Record[bytes, bytes | None]]]:
         return {number: list(topic.read(number)) for number in range(topic.partition_count)}
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("name", "durability"), [("store.klite", "commit"), ("store", "interval")])
 def test_backup_beside_writers_has_all_acknowledged_commits_without_gaps(
     tmp_path: Path, name: str, durability: str

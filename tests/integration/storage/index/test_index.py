@@ -63,7 +63,6 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(index_map, "GROWTH_HEADROOM", 0)
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("first", ["read", "append", "close"])
 def test_an_index_outgrows_its_map_in_all_processes(path: Path, open_store: OpenStore, first: str) -> None:
     store = open_store(path, durability="none")

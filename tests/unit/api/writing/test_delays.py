@@ -71,7 +71,6 @@ def test_the_rows_of_a_deleted_topic_are_removed(store: Store, manual_clock: Man
     assert rows(store) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", ["delivery", "cancellation"])
 def test_a_record_is_either_canceled_or_delivered(
     store: Store, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch, first: str
@@ -227,7 +226,6 @@ def assert_delivered_when_due(store: Store, due: dict[int, int], now_ms: int) ->
     assert all(record.partition == partitions[record.key or b""] for record in store.topic("keyed").read())
 
 
-@pytest.mark.slow
 def test_the_schedule_and_retries_survive_maintenance(tmp_path: Path, manual_clock: ManualClock, seed: int) -> None:
     """Compared with a model: each record is canceled or in its topic from its due time on; jobs retry on time."""
     draw = random.Random(seed)

@@ -11,7 +11,6 @@ from tests.unit.cli.conftest import Run
 from tests.unit.local.read.waiting import on_wait
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "values"),
     [

@@ -100,7 +100,6 @@ def test_unknown_group_is_reported_and_the_others_are_shown(run: Run, billed: Pa
     assert "billing" in done.stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "expected"),
     [

@@ -15,7 +15,6 @@ def damaged(orders: Path) -> Path:
     return orders
 
 
-@pytest.mark.slow
 def test_a_healthy_store_is_unchanged(run: Run, orders: Path) -> None:
     before = orders.read_bytes()
     result = run("repair", orders)

@@ -90,7 +90,6 @@ def letter(store: kafkalite.Store, value: str, partition: int = 0) -> None:
     store.topic("failed", partitions=2).append(value.encode(), key=key.encode(), headers=pairs, partition=partition)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("max_bytes", [1, 1 << 20])
 def test_filters_resend_each_letter_once_and_keep_the_others(
     run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, max_bytes: int

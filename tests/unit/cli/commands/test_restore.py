@@ -9,8 +9,6 @@ import kafkalite
 from tests.kit.manual_clock import ManualClock
 from tests.unit.cli.conftest import Run
 
-pytestmark = pytest.mark.slow
-
 
 def test_upload_twice_and_restore_each(run: Run, orders: Path, tmp_path: Path, manual_clock: ManualClock) -> None:
     url = (tmp_path / "bucket").as_uri()

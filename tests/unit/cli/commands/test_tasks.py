@@ -12,8 +12,6 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.cli.conftest import Run
 from tests.unit.tasks.kit import declare, lose_worker, throw
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def ids(path: Path, manual_clock: ManualClock) -> Iterator[dict[str, str]]:

@@ -91,7 +91,6 @@ def test_the_shell_works_without_a_history_file(type_in: Type, tmp_path: Path) -
     assert "too late" not in shown
 
 
-@pytest.mark.slow
 def test_a_huge_result_is_cut_off(type_in: Type) -> None:
     shown = type_in("FROM range(1000000000000);\r.maxrows 2\rSELECT repeat('12345 ', 100000) FROM range(2);\r")
     assert "   39\nfirst 40 rows (time)\nThere are more rows" in shown

@@ -401,7 +401,6 @@ def test_truncated_record_or_trailing_bytes_are_corrupt(name: str, key: bytes, v
     assert answers(log_id, key, value + b"\0") is None
 
 
-@pytest.mark.slow
 @every_stored
 def test_a_flipped_bit_gives_another_record_or_is_corrupt(name: str, key: bytes, value: bytes) -> None:
     log_id = CASES[name].LOG_ID

@@ -24,8 +24,6 @@ from kafkalite.formats.records.envelope import (
 from tests.kit import v2_batches
 from tests.unit.formats.records.kit import columns, contents, header_tuples, lists, whole
 
-pytestmark = pytest.mark.slow
-
 HAS_CRC32C = find_spec("crc32c") is not None
 needs_crc32c = pytest.mark.skipif(not HAS_CRC32C, reason="CRC-32C needs the wire extra")
 both = pytest.mark.parametrize("payload", [native, pytest.param(v2_batches, marks=needs_crc32c)])

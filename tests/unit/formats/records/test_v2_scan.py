@@ -7,7 +7,6 @@ from kafkalite.formats.records import kafka_v2
 from tests.unit.formats.records.v2_scan_kit import compare, outcome
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not accelerator.is_enabled, reason="the C module was not built")
 def test_both_versions_accept_the_same_batches() -> None:
     assert 200 < compare(1, 1500) < 1000

@@ -68,13 +68,11 @@ def test_typed_dict_round_trip(values):
     round_trip(resolve(Carrier), values)
 
 
-@pytest.mark.slow
 @given(st.lists(json_values, max_size=8))
 def test_json_round_trip(values):
     round_trip(JSON, values)
 
 
-@pytest.mark.slow
 @given(st.lists(msgpack_values, max_size=8))
 def test_msgpack_round_trip(values):
     round_trip(MSGPACK, values)

@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 from kafkalite.errors import ConfigError
 from kafkalite.local.groups.assignors import ASSIGNORS, Assignments, MemberSubscription, assign, resolve_assignor
 
-pytestmark = pytest.mark.slow
-
 Topics = Mapping[str, Sequence[int]]
 Named = Mapping[str, str]
 """An assignment as people write it: member to `topic-partition` names."""

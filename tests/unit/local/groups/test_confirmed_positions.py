@@ -13,8 +13,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-import pytest
-
 END: Final = 2
 MAX_EPOCHS: Final = 3
 """Nobody joins after so many changes of the group. (It holds with 5 as well, which takes some seconds.)"""
@@ -206,7 +204,6 @@ def history(paths: dict[World, tuple[World | None, str]], world: World) -> list[
     return said[1:]
 
 
-@pytest.mark.slow
 def test_no_record_is_skipped_or_repeated_and_no_offset_rewound() -> None:
     assert first_wrong(has_rule=True) is None
 

@@ -17,7 +17,7 @@ from kafkalite.storage.snapshot import Snapshot
 from tests.unit.local.groups.invariants import description, violations
 from tests.unit.local.groups.kit import filled
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
+pytestmark = pytest.mark.store(durability="none")
 
 Store = kafkalite.Store
 NOW_MS = 1_000

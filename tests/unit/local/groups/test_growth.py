@@ -17,7 +17,7 @@ from tests.kit.manual_clock import until
 from tests.unit.local.groups.growth_kit import following
 from tests.unit.local.groups.kit import FIRST, PATIENCE_S, SECOND, Calls, Store, filled, next_offset
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
+pytestmark = pytest.mark.store(durability="none")
 
 THIRD = TopicPartition("t", 2)
 

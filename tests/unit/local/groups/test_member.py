@@ -39,7 +39,7 @@ from tests.unit.local.groups.kit import (
     when_it_waits,
 )
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store(durability="none")]
+pytestmark = pytest.mark.store(durability="none")
 
 
 @pytest.fixture

@@ -1,11 +1,7 @@
 """Random groups: one owner per partition after every event, convergence after faults, and bugs that are detected."""
 
-import pytest
-
 from tests.unit.local.groups.simulation import World
 from tests.unit.local.groups.state_machine_simulation_kit import EVENTS, SEEDS
-
-pytestmark = pytest.mark.slow
 
 
 def test_random_events_leave_each_partition_with_one_owner() -> None:

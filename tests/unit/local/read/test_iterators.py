@@ -24,8 +24,6 @@ from kafkalite.errors import (
 from kafkalite.system import clock
 from tests.conftest import has
 
-pytestmark = pytest.mark.slow(wine=True)
-
 OpenStore = Callable[..., Store]
 RECENT = 1_700_000_000_000
 PATIENCE = 60

@@ -23,8 +23,6 @@ from kafkalite.system import disk
 from tests.kit.faults import Injector, Kind
 from tests.unit.storage.kit import LOG, append, batch, flip, frames_of
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 def offsets(engine: Engine, start: int, partition: int = 0) -> list[int]:
     batch_reader = LogReader(engine, engine.topic("t"), partition, start)

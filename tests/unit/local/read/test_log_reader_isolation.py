@@ -22,8 +22,6 @@ from tests.kit import v2_batches
 from tests.unit.local.read.kit import Encode, Wire, put
 from tests.unit.storage.kit import LOG, append
 
-pytestmark = pytest.mark.slow(wine=True)
-
 HANGS = 60.0
 
 

@@ -40,7 +40,6 @@ def assert_same(topic: Topic[bytes, bytes | None], histories: Histories) -> None
         assert [(record.offset, record.value) for record in topic.read(key=key)] == history
 
 
-@pytest.mark.slow
 def test_table_matches_a_dictionary_model(
     open_store: OpenStore, path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,7 +19,7 @@ from tests.conftest import OpenStore
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("directory", durability="none")]
+pytestmark = pytest.mark.store("directory", durability="none")
 
 
 def test_job_takes_one_scan_and_decodes_no_state(store: Store) -> None:

@@ -17,7 +17,7 @@ from kafkalite.storage import catalog
 from kafkalite.system import clock
 from tests.unit.local.share_groups.kit import drained, lag
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("memory")]
+pytestmark = pytest.mark.store("memory")
 
 
 @pytest.fixture

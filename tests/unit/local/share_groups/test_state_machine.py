@@ -295,8 +295,6 @@ def simulate_many(count: int, *, loses_locks: bool) -> Counter[str]:
     return counts
 
 
-@pytest.mark.slow
-@pytest.mark.matrix
 @pytest.mark.parametrize("loses_locks", [False, True])
 def test_no_record_is_lost_or_acquired_twice_or_delivered_too_often(loses_locks: bool) -> None:
     counts = simulate_many(60, loses_locks=loses_locks)

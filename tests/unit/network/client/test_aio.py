@@ -32,7 +32,6 @@ async def test_topics_appends_and_reading(server: kafkalite.Server) -> None:
             await store.check()
 
 
-@pytest.mark.slow
 @in_loop
 async def test_a_cancelled_read_takes_no_record(server: kafkalite.Server) -> None:
     async with await connected(server) as store:
@@ -64,7 +63,6 @@ async def test_a_cancelled_read_takes_no_record(server: kafkalite.Server) -> Non
             await waiting
 
 
-@pytest.mark.slow
 @in_loop
 async def test_producers_and_groups(server: kafkalite.Server) -> None:
     told: list[TopicPartition] = []

@@ -13,8 +13,6 @@ from kafkalite.network.client.kafka import member, reader
 from kafkalite.network.protocol.apis.api_versions import WORKER_SOFTWARE
 from tests.kit.manual_clock import until
 
-pytestmark = pytest.mark.slow
-
 PARTITIONS = 3
 RECORDS = 600
 

@@ -84,7 +84,6 @@ def proxy(store: kafkalite.Store) -> Iterator[Proxy]:
         yield proxy
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cut", CUTS, ids=lambda cut: f"{cut.where}-{cut.share}")
 def test_a_cut_connection_ends_in_the_first_outcomes(
     store: kafkalite.Store, proxy: Proxy, writer: CommitWriter, topic: TopicState, cut: Cut
@@ -104,7 +103,6 @@ def test_a_cut_connection_ends_in_the_first_outcomes(
     assert values(store) == [b"%d" % n for n in range(7)] + [b"a", b"b"] * 7
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["request", "response"])
 @pytest.mark.parametrize("extra", ["nothing", "record", "scheduled record"])
 def test_a_cancellation_that_is_sent_again_has_its_first_outcome(
@@ -413,7 +411,6 @@ def test_records_of_a_topic_that_is_only_compacted_cannot_be_deleted(
     assert table.beginning_offsets() == {0: 0}
 
 
-@pytest.mark.slow(wine=True)
 def test_hostile_arguments_get_an_error_or_a_result(connection: ClusterConnection, topic: TopicState) -> None:
     """An exception in a handler would close the connection, and raise `OutcomeUnknownError` here."""
     numbers = [-1, 0, 2**31, 2**63 - 1, 2**64 - 1, -(2**63), float("nan"), True, None]

@@ -13,7 +13,7 @@ from kafkalite.api import following
 from tests.kit.following import follow, scans, sleepers
 from tests.kit.manual_clock import until
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 
 def test_followers_get_only_committed_records(served: Store, server: Server, cluster: Store) -> None:

@@ -100,7 +100,6 @@ def test_a_server_stores_those_records_unchanged(cluster: kafkalite.Store, serve
     assert [(record.timestamp_ms, record.headers) for record in served.topic("t").read()] == [(0, (("a\0b", b""),))]
 
 
-@pytest.mark.slow
 def test_local_and_remote_members_share_a_group(cluster: kafkalite.Store, served: kafkalite.Store) -> None:
     topic = served.topic("t", partitions=4)
     with served.consumer_group("g", topic) as local, cluster.consumer_group("g", "t") as remote:
@@ -148,7 +147,6 @@ def test_confirmed_records_are_committed_while_a_loop_runs(cluster: kafkalite.St
             assert group.poll(timeout=60, max_records=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
 def test_a_poll_times_out_while_the_server_is_down(served: kafkalite.Store, kind: str) -> None:
     """The alternative is a `KafkaTimeoutError` after a minute."""

@@ -12,8 +12,6 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 import kafkalite
 
-pytestmark = pytest.mark.slow
-
 PARTITION = kafkalite.TopicPartition("t", 0)
 
 

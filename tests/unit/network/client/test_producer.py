@@ -7,7 +7,6 @@ from kafkalite.errors import DeliveryError, RecordTooLargeError
 from tests.kit.races import paused_after_outcome
 
 
-@pytest.mark.slow
 def test_a_record_that_the_cluster_refuses_fails_alone(served: kafkalite.Store, plain: kafkalite.Store) -> None:
     orders = plain.topic("orders")
     served.topic("orders").alter(max_message_bytes=300)  # which the connection has not heard of
@@ -32,7 +31,6 @@ def test_without_acknowledgement_no_offset_is_known(plain: kafkalite.Store) -> N
         assert producer.send(orders, b"1").result().offset == -1
 
 
-@pytest.mark.slow
 def test_flush_does_not_report_an_acknowledged_record_as_pending(plain: kafkalite.Store) -> None:
     """The client counts a record until its delivery report has returned."""
     with plain.producer(linger_ms=100_000) as producer:
@@ -42,7 +40,6 @@ def test_flush_does_not_report_an_acknowledged_record_as_pending(plain: kafkalit
             producer.flush(0)
 
 
-@pytest.mark.slow
 def test_flush_does_not_report_a_callback_that_has_returned(plain: kafkalite.Store) -> None:
     with plain.producer() as producer:
         producer.send(plain.topic("t"), b"x").add_done_callback(lambda _: None)

@@ -101,7 +101,6 @@ def test_settings_of_a_store_are_refused_on_a_cluster(plain_server: kafkalite.Se
         kafkalite.connect("kafka://host", config={"sasl.usernam": "me"})
 
 
-@pytest.mark.slow
 def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")

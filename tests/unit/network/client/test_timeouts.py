@@ -29,8 +29,6 @@ from kafkalite.system.clock import Deadline
 from tests.kit.table import check_each
 from tests.unit.tasks.kit import declare
 
-pytestmark = pytest.mark.slow
-
 PATIENCE = 40
 TIMEOUT = 0.1
 

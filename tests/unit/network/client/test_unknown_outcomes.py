@@ -98,7 +98,6 @@ def member(store: kafkalite.Store) -> kafkalite.ConsumerGroup[Any, int]:
     return store.consumer_group("books", store.topic("payments", value=int), enable_auto_commit=False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("failing", [10, 20], ids=["first of the partition", "later"])
 @pytest.mark.parametrize("where", ["hold", "response", "disk"])
 def test_a_transaction_that_timed_out_is_applied_once(
@@ -134,7 +133,6 @@ def test_a_task_that_waits_for_a_rewind_can_be_canceled(store: kafkalite.Store) 
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["hold", "response"])
 def test_a_replay_that_ends_at_the_committed_offset_is_applied_once(
     store: kafkalite.Store, proxy: Proxy, client: kafkalite.Store, where: str
@@ -147,7 +145,6 @@ def test_a_replay_that_ends_at_the_committed_offset_is_applied_once(
     assert booked(store) == [20, 30]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_sent", [False, True])
 def test_a_kafka_transaction_that_timed_out_is_applied_once(
     store: kafkalite.Store, plain: kafkalite.Store, served: kafkalite.Store, is_sent: bool
@@ -169,7 +166,6 @@ def test_a_kafka_transaction_that_timed_out_is_applied_once(
     assert booked(served) == PAYMENTS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("codes", [["PURGE_QUEUE", "MSG_TIMED_OUT"], ["PURGE_QUEUE", "PURGE_INFLIGHT"]], ids=" ".join)
 def test_a_kafka_transaction_whose_records_timed_out_can_be_retried(plain: kafkalite.Store, codes: list[str]) -> None:
     def send(_: object, appends: Any) -> None:
@@ -183,7 +179,7 @@ def test_a_kafka_transaction_whose_records_timed_out_can_be_retried(plain: kafka
             transaction.send(topic, b"1", partition=1)
 
 
-@pytest.mark.parametrize("is_remote", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_remote", [False, True])
 def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
     store: kafkalite.Store, request: pytest.FixtureRequest, is_remote: bool
 ) -> None:
@@ -203,7 +199,6 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
         assert [record.value for record in group.records(until="end")] == PAYMENTS
 
 
-@pytest.mark.slow
 def test_records_are_dropped_until_the_client_library_has_moved_back(client: kafkalite.Store) -> None:
     payments = client.topic("payments", value=int)
     not_started = KafkaTimeoutError("not started")
@@ -219,7 +214,6 @@ def test_records_are_dropped_until_the_client_library_has_moved_back(client: kaf
         assert [record.value for record in group.records(until="end")] == [*PAYMENTS, 40, 50]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["hold", "response"])
 def test_a_dead_letter_that_timed_out_is_written_once(
     store: kafkalite.Store, proxy: Proxy, client: kafkalite.Store, where: str
@@ -270,7 +264,6 @@ def test_a_deposed_leader_cannot_resolve_what_was_sent_to_its_successor(
     assert values(store) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["hold", "response", "disk"])
 def test_resend_can_be_repeated_after_a_timeout(
     store: kafkalite.Store, proxy: Proxy, client: kafkalite.Store, where: str

@@ -28,8 +28,6 @@ from kafkalite.network.protocol.extension import FIRST_KEY
 from kafkalite.system.platform import native
 from tests.kit.messages import generated
 
-pytestmark = pytest.mark.slow
-
 KAFKA_PYTHON = {
     name: message
     for package in ("admin", "consumer", "metadata", "producer", "sasl")

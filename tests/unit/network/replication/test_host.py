@@ -79,7 +79,6 @@ def test_a_copy_of_a_leader_that_etcd_does_not_know_is_refused(tmp_path: Path, e
     assert not stranger.send.called
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("body", [b"{}", b"[]", b"[" * 4000])
 def test_a_host_that_waits_for_a_copy_survives_a_malformed_hello(tmp_path: Path, body: bytes) -> None:
     port = reserve_host_ports()

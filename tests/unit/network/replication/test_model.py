@@ -1,16 +1,12 @@
 """The rules of `model` hold. The integration tier shows that each of them is needed."""
 
-import pytest
-
 from tests.unit.network.replication.model_kit import harm, stalls
 
 
-@pytest.mark.slow
 def test_rules_hold() -> None:
     assert harm("", 200) == ""
 
 
-@pytest.mark.slow
 def test_a_connected_majority_accepts_appends_within_a_bounded_time() -> None:
     required, stalled = stalls("", 100)
     assert required > 50

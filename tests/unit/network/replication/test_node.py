@@ -51,7 +51,7 @@ from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.store("directory")]
+pytestmark = pytest.mark.store("directory")
 
 NOTHING = VersionedValue(None, 0)
 HOUR = 3600.0

@@ -23,8 +23,6 @@ from kafkalite.system.locks import SegmentLocks
 from tests.conftest import OpenStore
 from tests.unit.network.replication.kit import Wire, transfer
 
-pytestmark = pytest.mark.slow
-
 VALUE_BYTES = 100_000
 BOUND = 10 << 20
 Model = dict[str, dict[int, bytes]]

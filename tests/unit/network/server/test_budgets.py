@@ -134,7 +134,6 @@ def test_a_read_stops_at_its_budget_but_returns_one_batch(
     assert len(decoded) == 1
 
 
-@pytest.mark.slow
 def test_a_client_gets_all_records_from_reads_that_stop_early(
     store: Store, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:

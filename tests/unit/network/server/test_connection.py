@@ -14,8 +14,6 @@ from kafkalite.network.server.server import Server, serve
 from tests.kit.wire_client import SIZE, WireClient
 from tests.unit.network.server.kit import ASK, BY_NAME, fetch_request, is_closed, produce, produce_request, sent
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 def test_a_client_learns_what_is_served(client: WireClient) -> None:
     response = client.call(API_VERSIONS, ASK)

@@ -7,8 +7,6 @@ import pytest
 
 from tests.kit.differential import suite
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("name", [name for name in suite.SCENARIOS if name not in suite.LONG])
 def test_the_responses_are_kafkas(name: str) -> None:

@@ -104,7 +104,6 @@ def test_an_isolated_broker_names_no_leader_and_sends_its_clients_elsewhere(stor
             assert client.socket.recv(1) == b""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transactional_id", [None, "writer"])
 @pytest.mark.parametrize("first", [0, 1])
 @pytest.mark.parametrize("error", [NotLeaderError("test"), NotEnoughReplicasError("test"), OutcomeUnknownError("test")])

@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
 import kafkalite
 from kafkalite.mirror import Mirror
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 
 @pytest.mark.filterwarnings("ignore:alter_configs")

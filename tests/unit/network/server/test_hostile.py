@@ -23,8 +23,6 @@ from kafkalite.network.server.server import Server
 from tests.kit.messages import generated
 from tests.kit.wire_client import WireClient
 
-pytestmark = pytest.mark.slow
-
 MUTATIONS = 200
 
 

@@ -60,8 +60,6 @@ from tests.unit.network.server.kit import (
 from tests.unit.network.server.security.kit import log_in
 from tests.unit.network.server.security.permissions_kit import codes, request_of
 
-pytestmark = pytest.mark.slow(wine=True)
-
 metadata = importlib.import_module("kafkalite.network.server.apis.metadata")  # its handler has the same name
 MESSAGE_TOO_LARGE = 10
 LEADER_NOT_AVAILABLE = 5

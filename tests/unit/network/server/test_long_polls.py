@@ -36,7 +36,6 @@ def outcomes(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     return wait_results
 
 
-@pytest.mark.slow
 def test_a_busy_index_is_not_a_change(store: Store, outcomes: list[bool]) -> None:
     """Otherwise each idle request reads again, which keeps the index busy for the others, and starves the rest."""
     store.topic("quiet")

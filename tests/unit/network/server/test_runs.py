@@ -22,8 +22,6 @@ from tests.unit.local.read.runs_kit import mixed_log, singles
 from tests.unit.network.server import kit
 from tests.unit.storage.kit import LOG, flip, frames_of
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 def fetch(store: Store, offset: int, max_bytes: int = 1 << 20, end: int = 1 << 60) -> Any:
     engine = engine_of(store)

@@ -12,8 +12,6 @@ from tests.conftest import OpenStore
 from tests.unit.storage.space_kit import BOUND
 from tests.unit.storage.tombstones_kit import KEYS, ROUTES, assert_keys_are_freed, fill_table
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def store(open_store: OpenStore, path: Path) -> Store:

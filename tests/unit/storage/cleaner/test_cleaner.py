@@ -49,7 +49,6 @@ from tests.unit.storage.kit import (
 
 __all__ = ["cleans_when_told"]  # fixtures
 
-pytestmark = pytest.mark.slow(wine=True)
 
 Open = Callable[..., kafkalite.Store]
 

@@ -9,7 +9,6 @@ from tests.unit.storage.cleaner.cleaning_histories_kit import small_segments, te
 __all__ = ["small_segments"]  # fixtures
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_cleaned_store_matches_the_model(path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     tell(path, seed, monkeypatch, 60)

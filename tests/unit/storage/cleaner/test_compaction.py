@@ -173,7 +173,6 @@ def test_the_last_batches_of_a_producer_keep_their_sequence_without_records() ->
     assert [(parse(data).base_sequence, parse(data).count) for data in log.batches] == [(-1, 0), (1, 0), (2, 1)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int) -> None:
     draw = random.Random(seed)
@@ -213,7 +212,6 @@ def test_readers_find_the_same_value_of_each_key_after_any_compactions(seed: int
 # In a store
 
 
-@pytest.mark.slow
 def test_a_store_is_compacted_and_the_rebuilt_index_is_the_same(
     path: Path, open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -313,7 +311,6 @@ def test_repair_prefers_compacted_copies_to_the_originals(path: Path, open_store
     assert lost.first == parse(copy.batch).base_offset
 
 
-@pytest.mark.slow
 def test_readers_and_groups_continue_during_compaction(open_store: Open, tmp_path: Path) -> None:
     store = open_store(tmp_path / "s", segment_bytes=512 * 1024, durability="interval")
     topic = store.topic("t", cleanup_policy="compact", min_cleanable_dirty_ratio=0.1, delete_retention_ms=0)
@@ -456,7 +453,6 @@ def for_clients(store: kafkalite.Store) -> list[bytes | memoryview]:
     return [to_v2(published.read(engine, LOG, row)) for row in published.forward(engine, LOG)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("max_message_bytes", [5000, 2**20])
 @pytest.mark.parametrize("part", ["value", "key", "headers"])
 def test_joined_batches_stay_within_the_limits_when_decompressed(

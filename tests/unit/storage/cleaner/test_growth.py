@@ -18,8 +18,6 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.cleaner.cleaner_kit import SEGMENT_BYTES, clean, fill
 from tests.unit.storage.kit import LOG, Fault, append
 
-pytestmark = pytest.mark.slow(wine=True)
-
 Open = Callable[..., Store]
 DAY = 86_400
 KEPT: list[dict[str, Any]] = [

@@ -17,8 +17,6 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.cleaner.cleaner_kit import SEGMENT_BYTES, VALUE, fill, used
 from tests.unit.storage.kit import abandon, copied, flip, frames_of, journal_of, reboot, values
 
-pytestmark = pytest.mark.slow
-
 Open = Callable[..., kafkalite.Store]
 KEPT = [VALUE] * 5
 

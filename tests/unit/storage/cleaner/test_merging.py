@@ -23,7 +23,7 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.cleaner.merging_kit import fill, seen, stored
 from tests.unit.storage.kit import abandon, reboot
 
-pytestmark = [pytest.mark.slow(wine=True), pytest.mark.store("file", "directory", durability="interval")]
+pytestmark = pytest.mark.store("file", "directory", durability="interval")
 
 INTERVAL = 301
 

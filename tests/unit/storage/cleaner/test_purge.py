@@ -46,7 +46,6 @@ from tests.unit.storage.replica.follower_kit import Leader, copies
 __all__ = ["copies"]  # fixtures
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("codec", "has_holes"), [("none", True), ("zstd", False)])
 def test_no_removed_value_is_left(
     open_store: OpenStore, path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, codec: str, has_holes: bool
@@ -200,7 +199,6 @@ def test_a_damaged_scheduled_record_is_not_delivered(path: Path, manual_clock: M
         assert values(store) == [b"pending"]
 
 
-@pytest.mark.slow
 def test_no_process_writes_a_delivered_value_again(
     open_store: OpenStore, path: Path, seed: int, manual_clock: ManualClock
 ) -> None:
@@ -222,7 +220,6 @@ def test_no_process_writes_a_delivered_value_again(
         assert [record.value for record in topic.scheduled()] == pending
 
 
-@pytest.mark.slow
 def test_a_full_store_is_purged(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=16 << 20, durability="none")
     kept = store.topic("t")

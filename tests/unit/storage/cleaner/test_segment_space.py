@@ -4,16 +4,12 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-import pytest
-
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.cleaner.segment_space import SegmentUsage, worth_moving, worth_rewriting
 from tests.unit.storage.cleaner.cleaner_kit import used
 from tests.unit.storage.kit import copied, values
-
-pytestmark = pytest.mark.slow(wine=True)
 
 SEGMENT_BYTES = 512 * 1024
 

@@ -28,7 +28,6 @@ from tests.unit.storage.copy.backup_kit import (
 
 __all__ = ["target"]  # fixtures
 
-pytestmark = pytest.mark.slow(wine=True)
 
 FAULT_CLASS = "process crashes"
 
@@ -336,7 +335,6 @@ def test_killed_backup_is_atomic_and_the_next_one_succeeds(tmp_path: Path, sourc
         assert store.check().ok
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("kind", "name"),
     [

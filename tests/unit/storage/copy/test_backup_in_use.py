@@ -9,8 +9,6 @@ import pytest
 import kafkalite
 from kafkalite.errors import ClosedError, ConfigError, NotAStoreError, StoreExistsError
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 def test_backup_from_every_layout(layout: Path | str, tmp_path: Path) -> None:
     with kafkalite.connect(layout) as store:

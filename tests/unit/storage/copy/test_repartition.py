@@ -31,7 +31,6 @@ __all__ = ["site"]  # fixtures
 # Records
 
 
-@pytest.mark.slow
 def test_random_histories_keep_each_keys_records_in_order(
     site: Site, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -215,7 +214,6 @@ def test_backup_and_repair_keep_the_new_offsets(site: Site, open_store: OpenStor
     assert by_key(other) == expected(70) | {None: [b"intact"]}
 
 
-@pytest.mark.slow
 def test_scheduled_records_are_delivered_to_the_new_partitions(site: Site, manual_clock: ManualClock) -> None:
     topic = site.store.topic("t", partitions=3)
     topic.append_many(
@@ -235,7 +233,6 @@ def test_scheduled_records_are_delivered_to_the_new_partitions(site: Site, manua
 # Groups
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
 def test_a_group_must_catch_up_and_then_stays_caught_up(site: Site, kind: str) -> None:
     def consume(count: int | None = None) -> list[int]:
@@ -293,7 +290,6 @@ def test_a_copy_that_cannot_fit_is_refused_before_it_starts(site: Site, monkeypa
     assert copied == []
 
 
-@pytest.mark.slow
 def test_the_space_for_a_copy_includes_its_key_index(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     keys = [b"%0100d" % number for number in range(10_000)]
     site.store.topic("t", key_index=True, compression_type="zstd").append_many([b""] * len(keys), keys=keys)

@@ -23,8 +23,6 @@ from tests.unit.storage.kit import Fault, Killed, flip, values
 
 __all__ = ["recoveries"]  # fixtures
 
-pytestmark = pytest.mark.slow(wine=True)
-
 
 def life(store: kafkalite.Store, name: str) -> None:
     """Every kind of change: topics made, altered, deleted; records removed; offsets of groups; idempotent batches."""

@@ -63,7 +63,6 @@ def logs(draw: st.DrawFn) -> Log:
     return Log(rows, stamps)
 
 
-@pytest.mark.slow
 @given(logs(), st.integers(0, 60), st.integers(-6, 31), st.booleans())
 @settings(max_examples=150)
 def test_lookups_match_a_linear_scan(environment: Index, log: Log, offset: int, stamp: int, crowded: bool) -> None:
@@ -171,7 +170,6 @@ def test_a_producer_is_read_as_written(environment: Index, epoch: int, batches: 
         transaction.abort()
 
 
-@pytest.mark.slow
 def test_a_hundred_thousand_partitions_of_which_few_are_used(path: Path) -> None:
     used = (0, 1, 255, 256, 65_535, 65_536, 99_998, 99_999)
     with kafkalite.connect(path, durability="none") as store:
@@ -205,7 +203,6 @@ def test_invalid_index_file_is_rejected(tmp_path: Path) -> None:
         Index(tmp_path / "index")
 
 
-@pytest.mark.slow
 def test_a_process_has_room_for_more_than_128_open_indexes(tmp_path: Path) -> None:
     """Their maps must fit its address space."""
     disk.raise_open_file_limit()  # macOS starts with 256

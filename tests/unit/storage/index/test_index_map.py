@@ -23,8 +23,6 @@ from kafkalite.storage.space import Space
 from kafkalite.system import disk
 from tests.kit.growth import TINY, repeat_every_write
 
-pytestmark = pytest.mark.slow
-
 KEYS = [b"%0100d" % number for number in range(1500)]
 
 

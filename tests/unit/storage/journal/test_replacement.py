@@ -17,8 +17,6 @@ from kafkalite.system.locks import ProcessLock
 from tests.unit.storage.journal.replacement_kit import kill, killed, make, read, replace
 from tests.unit.storage.kit import Killed
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def place(path: Path) -> Place:

@@ -9,8 +9,6 @@ from kafkalite.storage.catalog import CATALOG_LOG
 from tests.unit.storage.kit import LOG, flip, frames_of, patch, values
 from tests.unit.storage.repair.repair_kit import BODY, reported
 
-pytestmark = pytest.mark.slow
-
 VALUE = bytes(50_000)
 
 

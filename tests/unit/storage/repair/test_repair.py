@@ -45,8 +45,6 @@ from tests.unit.storage.kit import (
 )
 from tests.unit.storage.repair.repair_kit import BODY, NOON, assert_sound, batch_at, image, read, reported, shop
 
-pytestmark = pytest.mark.slow
-
 LOG_ID = 10
 """A byte of a frame that is of its log id."""
 

@@ -25,8 +25,6 @@ __all__ = ["twin"]  # fixtures
 # Damage at random
 
 
-@pytest.mark.slow
-@pytest.mark.matrix
 def test_after_random_damage_every_undamaged_batch_is_in_its_place(twin: Twin, tmp_path: Path) -> None:
     go_through(twin, tmp_path, 1, 40)
 

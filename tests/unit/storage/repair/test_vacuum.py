@@ -144,7 +144,6 @@ def test_a_vacuum_names_a_damaged_original_and_keeps_it(path: Path) -> None:
     assert original.exists()
 
 
-@pytest.mark.slow
 def test_little_of_the_last_segment_stays_empty(tmp_path: Path) -> None:
     with kafkalite.connect(path := tmp_path / "s.klite", durability="none") as store:
         for _ in range(90):

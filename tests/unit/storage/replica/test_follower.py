@@ -307,7 +307,6 @@ def test_the_index_of_a_killed_replica_without_commits_is_rebuilt(tmp_path: Path
         assert store.check().ok
 
 
-@pytest.mark.slow
 def test_key_histories_match_after_merging_deleting_and_a_failover(copies: list[Store]) -> None:
     keys = [b"a", b"b", b"c"]
     expected = list[tuple[int, bytes]]()

@@ -138,7 +138,6 @@ def test_too_many_acknowledgements_are_refused(topic: Any, worker: Callable[...,
     assert consumer.acknowledge((0, 99_999, [ACCEPT] * 100_000), epoch=1).error_code == 0
 
 
-@pytest.mark.slow
 def test_a_session_has_a_partition_limit(topic: Any, worker: Callable[..., Worker]) -> None:
     consumer = worker()
     unknown = [FetchTopic(topic_id=b"?" * 16, partitions=[FetchPartition(partition_index=at) for at in range(100_000)])]

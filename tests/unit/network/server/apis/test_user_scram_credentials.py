@@ -86,7 +86,6 @@ def upsertion(**fields: Any) -> ScramCredentialUpsertion:
     return ScramCredentialUpsertion(**defaults | fields)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error_code", "changes"),
     [

@@ -376,7 +376,6 @@ def test_commit_validation(script: Script) -> None:
     assert script.group.commit_code(a, 3) is ErrorCode.REBALANCE_IN_PROGRESS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("delay_ms", [0, 500])
 def test_every_request_is_answered_once_under_random_events(seed: int, delay_ms: int) -> None:
     chance = random.Random(seed)

@@ -480,7 +480,6 @@ class QuietReader(Reader):
             self._epoch, self._target, self._owes_list, self._says_all = before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Reader, QuietReader])
 @pytest.mark.parametrize("round_", range(5))
 def test_two_clients_never_read_one_partition(open_store: Open, seed: int, round_: int, kind: type[Reader]) -> None:

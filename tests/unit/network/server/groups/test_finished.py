@@ -19,7 +19,6 @@ from tests.kit.manual_clock import until
 pytestmark = pytest.mark.real_time
 
 
-@pytest.mark.slow
 def test_a_classic_group_counts_from_its_assignment_and_not_beyond_the_end(open_store: OpenStore) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
     store = open_store(":memory:")
@@ -139,7 +138,6 @@ def test_a_group_still_counts_after_its_offsets_are_deleted(store: kafkalite.Sto
     assert expired_once_another_group_has_finished(store) == 0
 
 
-@pytest.mark.slow
 def test_the_extensions_need_the_right_to_read(store: kafkalite.Store, probe: Probe) -> None:
     with kafkalite.connect("kafka://{}:{}".format(*probe._address)) as remote:
         with pytest.raises(StorePermissionError):

@@ -25,8 +25,6 @@ from tests.kit.probes import get, scrape
 from tests.kit.wire_client import WireClient
 from tests.unit.storage.kit import BadDisk
 
-pytestmark = pytest.mark.slow
-
 OK = (200, "ok")
 
 

@@ -10,8 +10,6 @@ from kafkalite.formats.records.dead_letter import MAX_ADDED_BYTES, letter_header
 from kafkalite.system import clock
 from tests.conftest import OpenStore
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_forged_letter_is_refused(open_store: OpenStore) -> None:
     served = open_store(":memory:")

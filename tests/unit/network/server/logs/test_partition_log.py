@@ -47,8 +47,6 @@ from tests.unit.formats.records.kit import whole
 from tests.unit.local.read.kit import Wire
 from tests.unit.storage.kit import abandon, flip, frames_of, reboot
 
-pytestmark = pytest.mark.slow(wine=True)
-
 pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
 
 Open = Callable[..., kafkalite.Store]

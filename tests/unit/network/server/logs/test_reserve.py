@@ -14,7 +14,7 @@ from kafkalite.network.protocol.apis.commit import CommitData
 from tests.conftest import OpenStore
 from tests.unit.storage.space_kit import BOUND, VALUE, fill
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+pytestmark = pytest.mark.real_time
 
 
 @pytest.fixture(params=["local", "served"])

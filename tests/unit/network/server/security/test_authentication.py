@@ -65,7 +65,6 @@ def test_a_correct_password_authenticates(guarded: kafkalite.Server, mechanism: 
             assert is_closed(client)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 def test_after_the_first_version_of_the_handshake_messages_have_no_header(
     guarded: kafkalite.Server, store: kafkalite.Store, mechanism: str
@@ -128,7 +127,6 @@ def test_large_requests_need_authentication(client: WireClient, guarded: kafkali
     assert produce(client, "large", sent(random.Random(0).randbytes(size))).error_code == 0
 
 
-@pytest.mark.slow
 def test_an_idle_unauthenticated_connection_is_dropped(client: WireClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_stream, "TRANSFER_SECONDS", 0.01)
     assert is_closed(client)
@@ -355,7 +353,6 @@ def settings(store: kafkalite.Store, certificate: Path, tmp_path: Path) -> Itera
         }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 def test_confluent_kafka_logs_in_over_tls(store: kafkalite.Store, settings: dict[str, Any], mechanism: str) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
@@ -373,7 +370,6 @@ def test_confluent_kafka_logs_in_over_tls(store: kafkalite.Store, settings: dict
     assert WRONG not in str(errors)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-512", "PLAIN"])
 def test_kafka_python_logs_in_over_tls(store: kafkalite.Store, settings: dict[str, Any], mechanism: str) -> None:
     kafka = pytest.importorskip("kafka")

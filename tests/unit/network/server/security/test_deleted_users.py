@@ -131,7 +131,6 @@ def test_a_plain_login_that_began_earlier_fails(store: Store, bob: WireClient, m
     assert log_in(bob, "PLAIN", "bob", PASSWORD) == FAILED
 
 
-@pytest.mark.slow
 def test_a_client_of_a_deleted_user_cannot_append(store: Store, server: Server) -> None:
     def connect(name: str) -> Store:
         config = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": name, "sasl.password": PASSWORD}

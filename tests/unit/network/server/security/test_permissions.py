@@ -41,8 +41,6 @@ from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.security.permissions_kit import codes, request_of
 
-pytestmark = pytest.mark.slow
-
 UNSUPPORTED: Final = (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT)
 LEAVES_OUT: Final = {LIST_GROUPS.key, LIST_TRANSACTIONS.key}
 """These leave out what a client may not see, which is no error."""

@@ -119,7 +119,6 @@ def test_changing_client_ids_use_bounded_memory(simulated: Simulated, monkeypatc
     assert simulated.wait_ms(0, 100, quotas, "bob", "slow") == 2000  # the fullest buckets are kept
 
 
-@pytest.mark.slow
 def test_a_producer_waits_on_its_connection_alone(store: kafkalite.Store, client: WireClient) -> None:
     store.topic("t")
     alter_quotas(engine_of(store), ((CLIENT, "test"),), {PRODUCER: RATE})
@@ -213,7 +212,6 @@ def test_an_invalid_quota_is_refused(
     assert not quotas_of(engine_of(store))
 
 
-@pytest.mark.slow
 def test_commits_and_lookups_count_against_quotas(store: kafkalite.Store, client: WireClient) -> None:
     topic = store.topic("t", key_index=True)
     topic.append(bytes(105_000), key=b"k")

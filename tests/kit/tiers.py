@@ -1,0 +1,157 @@
+"""Chooses the cases of a run by their measured cost. CONTRIBUTING.md describes the tiers.
+
+A *case* is a test with one value for each of its parameters. Its *backend* is what it connects to: `local`, or a remote
+target of the contract suite. Two cases are *variants* of each other if they differ only in the layout of their store,
+or, on a remote backend, in the API (blocking or asyncio).
+
+    a plain run   one variant of every cheap case, and one case of each test marked `gate`
+    -m quick      of those, the cheapest ones of `tests/unit`
+    --full        another variant of every cheap case; of the costly ones, enough to cover every pair of values
+    --release     everything
+
+The costs come from `tests/costs.txt`. A test that it does not list is quick.
+"""
+
+import hashlib
+import itertools
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.kit.measured_costs import LOCAL, QUICK_LIMIT_S, backend_of, is_beyond_the_gate, parameters_of, subject_of
+
+GATE_LIMIT_S: Final = 0.7
+"""A case that takes less time than this is cheap."""
+
+UNIT_TESTS: Final = Path(__file__).parents[1] / "unit"
+LAYOUT_PARAMETERS: Final = frozenset({"layout", "path", "place", "suffix", "target"})
+LAYOUT_VALUES: Final = ("file", "directory", "memory", "s.klite", "s", "store.klite", "store", "store/", ".klite", "")
+"""Tests also use those names for other things, such as a URL's path. So a layout is recognized by its value too."""
+
+Cases = list[pytest.Item]
+Rank = Callable[[pytest.Item], tuple[bool, int]]
+"""A sort key. Among cases that serve equally well, the first in this order is chosen."""
+Choice = tuple[Hashable, ...]
+"""The names and values that one `parametrize`, or one fixture with parameters, has given to a case."""
+
+
+class Tiers:
+    """Assigns the collected cases to tiers."""
+
+    def __init__(self, costs: dict[str, float]) -> None:
+        self._costs = costs
+
+    def is_quick(self, case: pytest.Item) -> bool:
+        """Return whether the README's command runs this case, provided that the gate has it."""
+        if case.path.is_relative_to(UNIT_TESTS / "contrib"):
+            return False  # that command does not install the frameworks
+        return case.path.is_relative_to(UNIT_TESTS) and self._cost_s(case) < QUICK_LIMIT_S
+
+    def gate(self, cases: Cases) -> set[pytest.Item]:
+        """Return the cases of a plain run. They are the same in every run."""
+        chosen_cases = set[pytest.Item]()
+        for test_cases in _group_by_test(case for case in cases if not is_beyond_the_gate(case)):
+            variants = _choose_variants(test_cases, _random_rank(seed=0))
+            chosen_cases.update(case for case in variants if self._is_cheap(case))
+
+            marked_cases = [case for case in variants if case.get_closest_marker("gate") and not self._is_cheap(case)]
+            chosen_cases.update(marked_cases[:1])
+        return chosen_cases
+
+    def full(self, cases: Cases, seed: int) -> set[pytest.Item]:
+        """Return the cases of a full run. It prefers the variants that the gate omits, and each seed chooses others."""
+        rank = _random_rank(seed, last=self.gate(cases))
+
+        chosen_cases = set[pytest.Item]()
+        for test_cases in _group_by_test(case for case in cases if not case.get_closest_marker("release")):
+            cheap_cases = [case for case in test_cases if self._is_cheap(case)]
+            chosen_cases.update(_choose_variants(cheap_cases, rank))
+
+            costly_cases = [case for case in test_cases if not self._is_cheap(case)]
+            chosen_cases.update(_cover_pairs(costly_cases, rank))
+        return chosen_cases
+
+    def _is_cheap(self, case: pytest.Item) -> bool:
+        return self._cost_s(case) < GATE_LIMIT_S and not is_beyond_the_gate(case)
+
+    def _cost_s(self, case: pytest.Item) -> float:
+        return self._costs.get(subject_of(case), 0)
+
+
+def _group_by_test(cases: Iterable[pytest.Item]) -> Iterable[Cases]:
+    cases_by_test = defaultdict[str, Cases](list)
+    for case in cases:
+        test_id, _, _ = case.nodeid.partition("[")
+        cases_by_test[test_id].append(case)
+    return cases_by_test.values()
+
+
+def _random_rank(seed: int, last: Iterable[pytest.Item] = ()) -> Rank:
+    """Return an order that all of xdist's workers agree on, and that puts the cases `last` after the others."""
+    last_cases = set(last)
+
+    def rank(case: pytest.Item) -> tuple[bool, int]:
+        digest = hashlib.sha256(f"{seed} {case.name}".encode()).digest()
+        return case in last_cases, int.from_bytes(digest)
+
+    return rank
+
+
+def _choose_variants(cases: Cases, rank: Rank) -> Cases:
+    """Return one variant of each of a test's cases, in the order of the cases."""
+    variants_by_case = defaultdict[frozenset[Choice], Cases](list)
+    for case in cases:
+        variants_by_case[frozenset(_choices(case))].append(case)
+    return [min(variants, key=rank) for variants in variants_by_case.values()]
+
+
+def _cover_pairs(cases: Cases, rank: Rank) -> Cases:
+    """Return a few of a test's cases, in which each value of a parameter meets each value of every other one."""
+    pairs_by_case = {case: set(itertools.combinations(_choices(case), 2)) for case in sorted(cases, key=rank)}
+    missing_pairs = set[tuple[Choice, Choice]]().union(*pairs_by_case.values())
+
+    chosen_cases = []
+    while missing_pairs:
+        best_case = max(pairs_by_case, key=lambda case: len(pairs_by_case[case] & missing_pairs))
+        missing_pairs -= pairs_by_case.pop(best_case)
+        chosen_cases.append(best_case)
+    return chosen_cases
+
+
+def _choices(case: pytest.Item) -> list[Choice]:
+    """Return what a case has in common with its variants: the test, the backend, and the other parameters."""
+    parameters = parameters_of(case)
+    backend = backend_of(case)
+    choices: list[Choice] = [("test",), ("backend", backend)]
+
+    for names in _parameter_groups(case):
+        values = [parameters[name] for name in names]
+        is_api = names == ["connect"]
+        if _is_layout(names, values) or (is_api and backend != LOCAL):
+            continue
+        # Values are compared by identity, because they may not be hashable.
+        choices.append((*names, *map(id, values)))
+    return choices
+
+
+def _parameter_groups(case: pytest.Item) -> list[list[str]]:
+    """Return the names of a case's parameters. Those of one `parametrize` stay together: a table's row is one value."""
+    groups = []
+    for marker in case.iter_markers("parametrize"):
+        names = marker.args[0]
+        if isinstance(names, str):
+            names = names.split(",")
+        groups.append([name.strip() for name in names])
+
+    grouped_names = set(itertools.chain.from_iterable(groups))
+    fixture_names = [name for name in parameters_of(case) if name not in grouped_names]
+    return groups + [[name] for name in fixture_names]
+
+
+def _is_layout(names: list[str], values: list[object]) -> bool:
+    if len(names) != 1 or names[0] not in LAYOUT_PARAMETERS:
+        return False
+    return isinstance(values[0], str) and values[0] in LAYOUT_VALUES
