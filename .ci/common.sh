@@ -3,7 +3,12 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export CI=true  # a test that needs a missing tool fails instead of being skipped
 export PATH="$PATH:/sbin:/usr/sbin"
-export KAFKALITE_KAFKA_JARS=${KAFKALITE_KAFKA_JARS:-$PWD/build/kafka}
+
+# Downloaded programs and other Pythons are kept outside the checkout, where no test can come across them.
+export KAFKALITE_TOOLS=${KAFKALITE_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/kafkalite-tests}
+export KAFKALITE_KAFKA_JARS=${KAFKALITE_KAFKA_JARS:-$KAFKALITE_TOOLS/kafka}
+NEWEST_PYTHON=3.15
+
 unset REWRITE PYTHONPATH VIRTUAL_ENV
 unset PYTHONDONTWRITEBYTECODE  # otherwise every process that a test starts compiles the package again
 
@@ -45,3 +50,46 @@ pin_pip() {
 }
 
 install() { .venv/bin/uv pip install -q --constraint .ci/constraints.txt --build-constraint .ci/constraints.txt "$@"; }
+
+# Usage: install_from_conda NAME PACKAGE...
+# Creates the environment $KAFKALITE_TOOLS/NAME, unless it exists.
+install_from_conda() {
+    local prefix=$KAFKALITE_TOOLS/$1
+    shift
+    [ -e "$prefix/ready" ] && return
+    rm -rf "$prefix"
+    micromamba create -q -y -p "$prefix" -c conda-forge "$@" >&2 && touch "$prefix/ready"
+}
+
+# Prints the path of the Python with this version. It installs one with micromamba or uv if the machine has none.
+python_of_version() {
+    local version=$1
+    if command "python$version" -c 'import sys; print(sys.executable)' 2>/dev/null; then
+        return
+    fi
+    if command -v micromamba >/dev/null; then
+        install_from_conda "python$version" "python=$version" && echo "$KAFKALITE_TOOLS/python$version/bin/python"
+    else
+        .venv/bin/uv python install -q --no-bin "$version" >&2 && .venv/bin/uv python find --system "$version"
+    fi
+}
+
+# Usage: copy_checkout DIRECTORY PYTHON REQUIREMENT...
+# Copies the checkout's sources, and installs the requirements in the copy's `.venv`. An installation builds the
+# C module in place, so another Python must not install the checkout itself.
+copy_checkout() {
+    local copy=$1 interpreter=$2
+    shift 2
+    mkdir -p "$copy"
+    tar -c --exclude=./.git --exclude={.venv,build,__pycache__,'*.so','*.egg-info','.*_cache'} . |
+        tar -x -C "$copy" || return
+    .venv/bin/uv venv -q -p "$interpreter" "$copy/.venv" || return
+    install --directory "$copy" -p .venv "$@"
+}
+
+# Prints the path of the newest Python, or says that its tests do not run.
+newest_python() {
+    python_of_version "$NEWEST_PYTHON" && return
+    echo "NOT TESTED: Python $NEWEST_PYTHON could not be installed. Put python$NEWEST_PYTHON on the PATH." >&2
+    return 1
+}
