@@ -104,7 +104,7 @@ class ReplicationConnection:
         self.on_progress: Callable[[], object] | None = None
         """Called when PROGRESS arrives, or a part of a long message."""
         self.reports_progress = False
-        """Whether `report_progress` sends anything."""
+        """Whether `report_progress` sends anything. Only a follower sends PROGRESS."""
         self._sent_at = 0.0
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connected.settimeout(timeout)

@@ -86,7 +86,7 @@ from kafkalite.network.replication.port import Port
 from kafkalite.network.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
 from kafkalite.network.replication.scrubber import Scrubber
 from kafkalite.network.replication.status import request_status
-from kafkalite.network.replication.versions import PROGRESS_PROTOCOL, own_versions, refusal, versions_in
+from kafkalite.network.replication.versions import own_versions, refusal
 from kafkalite.network.replication.watchdog import Watchdog
 from kafkalite.network.server.cluster_metadata import ForwardedRequest
 from kafkalite.network.server.monitoring import Counters
@@ -773,8 +773,8 @@ class ReplicationNode:
 
 
 def negotiate(connection: ReplicationConnection, me: str, hello: Message) -> str:
-    """Adapt a connection to its leader's versions. If they are incompatible, refuse it, and return why."""
-    connection.reports_progress = versions_in(hello.json).protocol >= PROGRESS_PROTOCOL
+    """Make this end of a connection the follower's. If the versions are incompatible, refuse it, and return why."""
+    connection.reports_progress = True
     problem = refusal(me, host_of(hello.json["leader"]), hello.json)
     if problem:
         connection.send(Message(REFUSED, body=json_body(versions=own_versions())))

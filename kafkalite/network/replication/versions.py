@@ -11,9 +11,7 @@ from kafkalite.storage.journal.superblock import FORMAT_VERSION
 from kafkalite.version import __version__
 
 PROTOCOL: Final = 3
-MIN_PROTOCOL: Final = 2
-PROGRESS_PROTOCOL: Final = 3
-"""The first protocol in which a leader accepts PROGRESS."""
+MIN_PROTOCOL: Final = 3
 
 
 class HostVersions(NamedTuple):
@@ -23,7 +21,7 @@ class HostVersions(NamedTuple):
     protocol: int = 0
     min_protocol: int = 0
     """The oldest protocol that it still speaks."""
-    format: int = 1
+    format: int = 0
     """The store format that it writes. Replicas are byte-identical, so all hosts must write the same one."""
 
     def __str__(self) -> str:

@@ -1,17 +1,15 @@
-"""A rolling upgrade and the replacement of hosts, under load: no write fails, is lost or is stored twice.
+"""A rolling restart and the replacement of hosts, under load: no write fails, is lost or is stored twice.
 
-KAFKALITE_PREVIOUS is the Git revision to upgrade from. The hosts use a secret and run their own etcd.
+The hosts use a secret and run their own etcd.
 """
 
 import contextlib
-import io
 import itertools
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import tarfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -31,19 +29,7 @@ from kafkalite.system import disk
 from tests.kit.ports import reserve_host_ports
 from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas
 
-ROOT = Path(__file__).parents[4]
-PREVIOUS = os.environ.get("KAFKALITE_PREVIOUS", "1b25d71e")
-"""By default, an earlier commit with the format and the extension APIs of the first release."""
 WRITES_PER_STEP = 100
-PREVIOUS_CLIENT = """
-import sys, kafkalite
-with kafkalite.connect(sys.argv[1], config={"security.protocol": "SSL", "ssl.ca.location": sys.argv[2]}) as store:
-    table = store.topic("table", key_index=True)
-    table.append(b"value", key=b"key", expected_key_offset=-1)
-    assert table.get(b"key").value == b"value"
-    assert store.admin.stats()
-"""
-"""Uses each extension API."""
 
 pytestmark = [pytest.mark.needs("etcd", "openssl"), pytest.mark.timeout(600)]
 
@@ -125,7 +111,7 @@ class Load:
         assert not self._failures
         while len({row.published for row in self._hosts.status()}) > 1:
             time.sleep(0.1)
-        for name in NAMES:  # processes with different index schemas cannot share a store
+        for name in NAMES:
             assert self._hosts.wait(name, terminate=True) == 0
         for topic, acknowledged in self._acknowledged.items():
             assert acknowledged == [(number, b"%d" % number) for number in range(len(acknowledged))]
@@ -143,9 +129,8 @@ def cluster(hosts: Replicas, *arguments: object) -> None:
 
 
 @contextlib.contextmanager
-def loaded(directory: Path, source: Path) -> Iterator[tuple[Replicas, Load]]:
+def loaded(directory: Path) -> Iterator[tuple[Replicas, Load]]:
     hosts = Replicas(directory)
-    hosts.source = source
     hosts.secret = directory / "cluster.pem"
     cluster(hosts, "secret", hosts.secret)
     with contextlib.ExitStack() as stack:
@@ -159,43 +144,24 @@ def loaded(directory: Path, source: Path) -> Iterator[tuple[Replicas, Load]]:
         load.verify()
 
 
-@pytest.fixture
-def previous(tmp_path: Path) -> Path:
-    """The package as of `PREVIOUS`."""
-    archived = subprocess.run(["git", "archive", PREVIOUS, "kafkalite"], cwd=ROOT, capture_output=True, check=False)
-    assert not archived.returncode, f"fetch the repository's history, or set KAFKALITE_PREVIOUS: {archived.stderr!r}"
-    with tarfile.open(fileobj=io.BytesIO(archived.stdout)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(tmp_path / "previous")
-    return tmp_path / "previous"
+def test_a_rolling_restart(tmp_path: Path) -> None:
+    """The followers restart first, as in the documented upgrade."""
+    with loaded(tmp_path) as (hosts, load):
+        leader = hosts.leader()
+        followers = sorted(set(NAMES) - {leader})
+        for name in (*followers, leader):
+            role = "leader" if name == hosts.leader() else "follower"
+            exit_code = hosts.wait(name, terminate=True)
+            assert exit_code == 0
 
-
-@pytest.mark.needs("git")
-def test_a_rolling_upgrade_and_downgrade(tmp_path: Path, previous: Path) -> None:
-    """The upgrade restarts the followers first, and the downgrade the leader, so each release leads the other."""
-    with loaded(tmp_path, previous) as (hosts, load):
-        for what, source in (("upgrade", ROOT), ("downgrade", previous)):
-            leader = hosts.leader()
-            hosts.source = source
-            for name in sorted(NAMES, key=lambda name: (name == leader) == (source == ROOT)):
-                role = "leader" if name == hosts.leader() else "follower"
-                assert hosts.wait(name, terminate=True) == 0
-                hosts.start()
-                hosts.leader()
-                load.step(f"{what} of the {role} {name}")
-                if what == "downgrade" and name == leader:
-                    assert hosts.leader() != name, "an upgraded host leads the downgraded one"
-            (version,) = {row.version for row in hosts.status()}
-            print(f"all hosts run {version}")
-            if source == ROOT:
-                assert str(version).startswith(kafkalite.__version__)
-                command = [sys.executable, "-P", "-c", PREVIOUS_CLIENT, hosts.url, load.tls["ssl.ca.location"]]
-                subprocess.run(command, env=os.environ | {"PYTHONPATH": str(previous)}, check=True)
+            hosts.start()
+            hosts.leader()
+            load.step(f"restart of the {role} {name}")
 
 
 def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
     """In the end, none of the addresses is left that the clients were given."""
-    with loaded(tmp_path, ROOT) as (hosts, load):
+    with loaded(tmp_path) as (hosts, load):
         first = hosts.peers
         left = set(NAMES)
         for number, (is_leader, is_dead) in enumerate([(True, False), (False, True), (True, True), (False, False)], 2):

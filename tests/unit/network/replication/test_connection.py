@@ -71,12 +71,9 @@ def test_a_sender_times_out_if_nothing_is_received(pair: Pair) -> None:
         pair[0].send(Message(DATA, body=bytes(LARGE)))
 
 
-@pytest.mark.parametrize(("protocol", "first_answer"), [(2, ACK), (3, PROGRESS)])
-def test_a_long_message_is_reported_only_to_a_leader_that_knows_progress(
-    pair: Pair, manual_clock: ManualClock, protocol: int, first_answer: bytes
-) -> None:
+def test_a_follower_reports_progress_during_a_long_message(pair: Pair, manual_clock: ManualClock) -> None:
     leader, follower = pair
-    hello = Message(HELLO, body=json_body(leader="a:1", versions=own_versions() | {"protocol": protocol}))
+    hello = Message(HELLO, body=json_body(leader="a:1", versions=own_versions()))
     assert not negotiate(follower, "b", hello)
     manual_clock.jump(1)
     leader.socket.sendall(b"a part")
@@ -85,4 +82,4 @@ def test_a_long_message_is_reported_only_to_a_leader_that_knows_progress(
     assert heard.call_count == 1
     follower.send(Message(ACK))
     with contextlib.closing(leader):
-        assert leader.receive().kind == first_answer
+        assert leader.receive().kind == PROGRESS
