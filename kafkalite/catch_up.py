@@ -26,7 +26,7 @@ from typing import Final, TypeVar
 from kafkalite.backend import Backend, Fetched, Range, Reader, Source, Topics
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX
-from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError, UnsupportedError
+from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.model import TopicPartition
 from kafkalite.system.wakeup import Wait
 
@@ -134,11 +134,6 @@ def _later_ends(topics: Topics, topic: TopicState, ranges: Sequence[Range]) -> d
             return {}
     except UnknownTopicError:
         # The topic was deleted, so nothing is left to read.
-        return {}
-    except UnsupportedError:
-        # An older server does not report replacements. That matters only for a compacted topic.
-        if topic.was_compacted:
-            raise
         return {}
     return later_ends
 

@@ -445,7 +445,7 @@ class ClusterConnection:
                 )
 
             # A request without commits returns the leader's epoch and limits.
-            report = link.call(COMMIT, CommitRequest(commits=()), deadline)
+            report = link.call(COMMIT, CommitRequest(commits=()), deadline, COMMIT.last)
             if report.failure is not None:
                 raise error_of(report.failure)
         except BaseException:

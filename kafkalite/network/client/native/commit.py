@@ -211,7 +211,7 @@ class CommitWriter:
 
         with self._connection.link(deadline) as link:
             _refuse_deposed(link, (leader_epoch for _, (_, leader_epoch) in chosen))
-            response = link.call(COMMIT, CommitRequest(commits=commits), deadline)
+            response = link.call(COMMIT, CommitRequest(commits=commits), deadline, COMMIT.last)
             for failure in filter(None, [response.failure, *(result.failure for result in response.results)]):
                 error = error_of(failure)
                 if isinstance(error, OutcomeUnknownError | NotEnoughReplicasError):

@@ -41,8 +41,7 @@ NO_OFFSET: Final = -1
 class CommitBatch(Struct):
     """A native batch for a log. The log id and the partition count are those with which its keys were routed.
 
-    If the records are scheduled, `schedule_ids` has each one's id (`common.scheduled`). Version 0 has each one's due
-    time instead, as a big-endian u64, and the server chooses the ids.
+    If the records are scheduled, `schedule_ids` has each one's id (`common.scheduled`).
     """
 
     name: String
@@ -51,8 +50,7 @@ class CommitBatch(Struct):
     partition_count: Int32
     expected_end_offset: Int64 = NO_OFFSET
     records: Records
-    due_ms: Bytes = field("0", default=b"")
-    schedule_ids: Bytes = field("1+", default=b"")
+    schedule_ids: Bytes = b""
 
 
 class CommitCancellation(Struct):
@@ -122,9 +120,9 @@ class CommitData(Struct):
     expectations: Sequence[KeyExpectation] = ()
     groups: Sequence[CommitGroup] = ()
     claim: TransactionalClaim | None = None
-    cancellations: Sequence[CommitCancellation] = field("1+", default=())
-    is_dead_letter: Boolean = field("1+", default=False, tag=0)
-    min_free: Float64 = field("1+", default=0.0, tag=1)
+    cancellations: Sequence[CommitCancellation] = ()
+    is_dead_letter: Boolean = field(default=False, tag=0)
+    min_free: Float64 = field(default=0.0, tag=1)
 
 
 class CommitRequest(Struct):
@@ -165,4 +163,4 @@ class CommitResponse(Struct):
     results: Sequence[CommitResult] = ()
 
 
-COMMIT = Api(FIRST_KEY, CommitRequest, CommitResponse, first=0, last=1, flexible=0)
+COMMIT = Api(FIRST_KEY, CommitRequest, CommitResponse, first=1, last=1, flexible=0)

@@ -1,7 +1,6 @@
 """Share, an extension: a member of a share group that runs on the server and ends with its connection.
 
 Kafka's share APIs have no per-member limits, delays, dead letters, or a way to renew another member's locks.
-Version 1 adds priorities, and delays for returned records.
 """
 
 from collections.abc import Sequence
@@ -19,7 +18,6 @@ from kafkalite.formats.codec.fields import (
     String,
     Struct,
     Uuid,
-    field,
 )
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.extension import FIRST_KEY, ErrorDetails
@@ -58,7 +56,7 @@ class ShareSettings(Struct):
     max_delivery_count: Int16
     acquire_timeout_ms: Int32
     dead_letter: ShareTopic | None = None
-    has_priority: Boolean = field("1+", default=False)
+    has_priority: Boolean = False
 
 
 class OffsetRange(Struct):
@@ -145,4 +143,4 @@ class ShareResponse(Struct):
     partitions: Sequence[PartitionState] = ()
 
 
-SHARE = Api(FIRST_KEY + 4, ShareRequest, ShareResponse, first=0, last=1, flexible=0)
+SHARE = Api(FIRST_KEY + 4, ShareRequest, ShareResponse, first=1, last=1, flexible=0)

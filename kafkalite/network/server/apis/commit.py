@@ -1,4 +1,4 @@
-"""Commit, versions 0 and 1: authorize and validate each commit, then queue it (`server.logs.commits`).
+"""Commit, version 1: authorize and validate each commit, then queue it (`server.logs.commits`).
 
 This is the API through which kafkalite's own client writes. A *commit* is stored atomically. It may have batches, group
 offsets, *cancellations* of scheduled records, *expectations* about the last record of a key, and the *claim* of a
@@ -17,7 +17,7 @@ from functools import cache, partial
 from kafkalite.common.encoder import missing_key, too_large
 from kafkalite.common.offsets import check_offset_values
 from kafkalite.common.operation import Append, Cancellation, Expectation
-from kafkalite.common.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id, new_id
+from kafkalite.common.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
@@ -252,7 +252,7 @@ def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
 
     targets = []
     for topic, batch in batches:
-        log_id = DELAYED_LOG if batch.schedule_ids or batch.due_ms else batch.log_id
+        log_id = DELAYED_LOG if batch.schedule_ids else batch.log_id
         targets.append(Target(topic, log_id, envelope.parse(batch.records).count))
     pending.targets = targets
 
@@ -296,7 +296,7 @@ def _letter(
     batch: CommitBatch, topic: TopicState, pending: PendingCommit, call: Call, budget: Budget, now_ms: int
 ) -> tuple[Append, int] | None:
     """Return what `_append` returns if the batch is a dead letter, and otherwise None."""
-    if batch.schedule_ids or batch.due_ms:
+    if batch.schedule_ids:
         return None
     sources = [source for offsets in pending.offsets for source in offsets.topics]
     if not sources:
@@ -344,17 +344,13 @@ def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms
 
 
 def _schedule_ids(batch: CommitBatch, count: int) -> Sequence[bytes]:
-    """Return the id of each scheduled record. A client sends either the ids, or the due times as uint64."""
-    if not batch.schedule_ids and not batch.due_ms:
+    """Return the id of each scheduled record."""
+    if not batch.schedule_ids:
         return ()
     if len(batch.schedule_ids) == ID_SIZE * count:
         ids = [schedule_id for (schedule_id,) in struct.iter_unpack(f"{ID_SIZE}s", batch.schedule_ids)]
         if due_of_id(max(ids)) <= MAX_DUE_MS:
             return ids
-    elif len(batch.due_ms) == 8 * count:
-        due_times_ms = struct.unpack(f">{count}Q", batch.due_ms)
-        if max(due_times_ms) <= MAX_DUE_MS:
-            return [new_id(due_ms) for due_ms in due_times_ms]
     raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
 
 

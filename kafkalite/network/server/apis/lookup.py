@@ -1,4 +1,4 @@
-"""Lookup, versions 0 and 1: the records of a key.
+"""Lookup, version 1: the records of a key.
 
 The key index has a record as soon as it is appended. A lookup that finds an unpublished one waits for its flush, so
 that a crash cannot take back what a client has read.
@@ -48,14 +48,6 @@ def _lookup(request: LookupRequest, call: Call) -> LookupResponse:
     source = Source(topic, resolve_key(None), resolve(None))
     page = table.history(call.broker.engine, source, key_range, flushes=True)
     batches = [LookupBatch(records=batch) for fetched in page.records for batch in _batches(fetched)]
-
-    if call.version == 0:
-        # Version 0 returns only the key's last record.
-        end_offset = -1
-        if page.records:
-            end_offset = page.records[0].columns.offsets[0] + 1
-        record = batches[0].records if page.latest() and request.include_record else None
-        return LookupResponse(partition_count=counts[-1], end_offset=end_offset, records=record)
     return LookupResponse(
         partition_count=counts[-1], batches=batches, start=page.start, end=page.end, damage=page.damage
     )

@@ -1,4 +1,4 @@
-"""Share, versions 0 and 1: runs a `LocalShareMember` for a client of kafkalite.
+"""Share, version 1: runs a `LocalShareMember` for a client of kafkalite.
 
 A connection has at most one member, and closing it releases the member's records. Permissions are checked in every
 request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.

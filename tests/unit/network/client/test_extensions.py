@@ -33,7 +33,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.formats.records import batch, envelope, native
+from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import resolve
@@ -43,7 +43,6 @@ from kafkalite.network.client.native import extensions
 from kafkalite.network.client.native.commit import CommitWriter
 from kafkalite.network.client.native.server import ServerAdmin, ServerTopics
 from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ITEMS, AdminRequest
-from kafkalite.network.protocol.apis.lookup import LOOKUP, LookupRequest
 from kafkalite.network.protocol.signatures import signature_of
 from kafkalite.network.server.apis.admin import METHODS
 from kafkalite.storage import catalog_changes
@@ -305,11 +304,6 @@ def test_lookup_returns_what_the_store_does(
         assert (latest and ("t", latest.partition, *(column[0] for column in latest.columns))) == local.get(key)
 
         offsets = [record.offset + 1 for record in local.read(key=key)]
-        request = LookupRequest(name="t", topic_id=topic.topic_id, partition=KeyPartitions(3)[key], record_key=key)
-        old = connection.call_any(LOOKUP, request, 0)  # as clients of the previous version ask
-        assert old.end_offset == max(offsets, default=-1)
-        assert (old.records and batch.decode(old.records)[1].values[0]) == (latest and latest.columns.values[0])
-
         page = extensions.history(connection, source, key_range)
         assert [
             offset + 1 for partition_records in page.records for offset in partition_records.columns.offsets

@@ -1,6 +1,5 @@
 """Commit from a hostile client: it has the limits of Produce, and cannot touch another client's state."""
 
-import struct
 from collections.abc import Sequence
 from typing import Any
 
@@ -80,15 +79,6 @@ def test_scheduled_records_count_with_their_stored_size(store: kafkalite.Store, 
     alter_quotas(engine_of(store), ((CLIENT_ID, "test"),), {PRODUCER: 10_000.0})
     assert not commit(client, batch(store, [bytes(200_000)], codec=ZSTD)).throttle_time_ms
     assert commit(client, batch(store, [bytes(200_000)], due=True, codec=ZSTD), epoch=1).throttle_time_ms > 5000
-
-
-def test_the_server_chooses_the_schedule_ids_of_version_0(store: kafkalite.Store, client: WireClient) -> None:
-    old = batch(store, [b"a", b"b"])
-    old.due_ms = struct.pack(">2Q", 2**45, 2**44)
-    client.call(COMMIT, CommitRequest(commits=[CommitData(producer_id=1, producer_epoch=0, batches=[old])]), 0)
-    topic = store.topic("t")
-    scheduled = [(record.value, record.deliver_at_ms, topic.cancel(record.schedule_id)) for record in topic.scheduled()]
-    assert scheduled == [(b"b", 2**44, True), (b"a", 2**45, True)]
 
 
 def test_invalid_schedule_ids_are_refused(store: kafkalite.Store, client: WireClient) -> None:

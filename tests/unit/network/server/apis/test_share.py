@@ -9,7 +9,6 @@ import pytest
 import kafkalite
 from kafkalite import Acl, Store
 from kafkalite.errors import FencedMemberError, InvalidRecordStateError, InvalidRequestError, StorePermissionError
-from kafkalite.network.client.connection import BrokerLink
 from kafkalite.network.protocol.apis.share import SHARE, OffsetRange, ShareAction, ShareRequest
 from kafkalite.network.server.apis import share
 from kafkalite.system.clock import Deadline
@@ -95,20 +94,6 @@ def test_invalid_requests_change_nothing(remote: Store) -> None:
             response = member._link.call(SHARE, request, Deadline(PATIENCE), SHARE.last)
             assert response.failure.error_class == InvalidRequestError.__name__
         assert sum(group.lag().values()) == 3
-
-
-def test_a_client_without_priorities_is_still_served(remote: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    call = BrokerLink.call
-
-    def in_version_0(
-        link: BrokerLink, api: Any, request: Any, deadline: Deadline, version: int = 0, *more: Any, **named: Any
-    ) -> Any:
-        return call(link, api, request, deadline, 0 if api is SHARE else version, *more, **named)
-
-    assert 0 in member_of(remote.share_group("g", "jobs"))._connection.versions()[SHARE.key]
-    monkeypatch.setattr(BrokerLink, "call", in_version_0)
-    with remote.share_group("g", "jobs") as group:
-        assert [record.value for record in group.poll()] == [b"a", b"b", b"c"]
 
 
 @pytest.mark.full
