@@ -23,17 +23,11 @@ ID_SIZE: Final = 16
 _NUMBER_SIZE: Final = 10
 """The size of the number in a schedule id."""
 _NUMBER_BITS: Final = 8 * _NUMBER_SIZE
-_HIGHEST_NUMBER_BIT: Final = 1 << (_NUMBER_BITS - 1)
-_DUE_SIZE: Final = ID_SIZE - _NUMBER_SIZE
-"""The size of the due time in a schedule id."""
 _KEY_NUMBER_SIZE: Final = 8
 """The size of the number at the end of a key."""
 _TOPIC_ID_SIZE: Final = 16
-_ARRAY_WITH_ID: Final = b"\x96"
-"""MessagePack's first byte of an array of six: the fields of `Scheduled`, and the id. Earlier releases stored no id."""
-_SHAPE: Final = (int | None, INT64, bytes | None, bytes | None, [(str, bytes | None)])
-"""The fields of `Scheduled`, in the notation of `common.shapes`."""
-_FIELD_COUNT: Final = len(_SHAPE)
+_SHAPE: Final = (int | None, INT64, bytes | None, bytes | None, [(str, bytes | None)], bytes)
+"""A row's value, in the notation of `common.shapes`: the fields of `Scheduled`, and the schedule id."""
 Row = tuple[bytes, bytes]
 """A key and its value."""
 
@@ -51,7 +45,7 @@ class Scheduled(NamedTuple):
     def decode(cls, value: bytes) -> "Scheduled":
         """Return the record in a row's value, without the schedule id."""
         fields = msgpack.unpackb(value, use_list=False)
-        return cls(*fields[:_FIELD_COUNT])
+        return cls(*fields[:-1])
 
     def partition_in(self, partitions: KeyPartitions) -> int:
         """Return the partition that the record goes to, given the topic's current mapping of keys."""
@@ -69,8 +63,8 @@ def check_row(key: bytes, value: bytes) -> None:
 
     # This unpacks untrusted MessagePack. No valid array has more items than the value has bytes.
     fields = arrays_of(value, len(value))
-    require("scheduled record", fields, tuple)
-    require("scheduled record", fields[:_FIELD_COUNT], _SHAPE)
+    require("scheduled record", fields, _SHAPE)
+    require("schedule id", len(fields[-1]) == ID_SIZE)
 
 
 def due_of(key: bytes) -> int:
@@ -78,15 +72,9 @@ def due_of(key: bytes) -> int:
     return int.from_bytes(key[-SUFFIX.size : -_KEY_NUMBER_SIZE])
 
 
-def id_of(key: bytes, value: bytes) -> bytes:
-    """Return the schedule id of a row. If the value has none, the id is made of the key's due time and number."""
-    if value[:1] == _ARRAY_WITH_ID:
-        return value[-ID_SIZE:]
-
-    due_time = key[-_KEY_NUMBER_SIZE - _DUE_SIZE : -_KEY_NUMBER_SIZE]
-    padding = bytes(_NUMBER_SIZE - _KEY_NUMBER_SIZE)
-    number = key[-_KEY_NUMBER_SIZE:]
-    return due_time + padding + number
+def id_of(value: bytes) -> bytes:
+    """Return the schedule id in a row's value."""
+    return value[-ID_SIZE:]
 
 
 def due_of_id(schedule_id: bytes) -> int:
@@ -95,7 +83,6 @@ def due_of_id(schedule_id: bytes) -> int:
 
 
 def new_id(due_ms: int) -> bytes:
-    """Return a schedule id with 79 random bits."""
-    # With its highest bit set, the number differs from any that `id_of` takes from a key.
-    number = _HIGHEST_NUMBER_BIT | int.from_bytes(disk.random_bytes(_NUMBER_SIZE))
+    """Return a schedule id with 80 random bits."""
+    number = int.from_bytes(disk.random_bytes(_NUMBER_SIZE))
     return ((due_ms << _NUMBER_BITS) | number).to_bytes(ID_SIZE)

@@ -66,7 +66,7 @@ def rows(log_id: int, batch: bytes) -> list[tuple[bytes, bytes | None]]:
         if value is not None and key.startswith(SCHEDULED_ROWS):
             value_start = max(0, batch.find(value, search_start))
             search_start = value_start + len(value)
-            location = LOCATION.pack(envelope.base_offset, value_start, len(value), hash64(value), id_of(key, value))
+            location = LOCATION.pack(envelope.base_offset, value_start, len(value), hash64(value), id_of(value))
             state_rows[row_number] = (key, location)
     return state_rows
 

@@ -106,5 +106,5 @@ def scheduled_records(encoder: TopicEncoder[Any, Any], rows: Sequence[Row]) -> I
             key=record.key,
             value=record.value,
             headers=record.headers,
-            schedule_id=id_of(row_key, row_value).hex(),
+            schedule_id=id_of(row_value).hex(),
         )

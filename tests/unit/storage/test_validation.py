@@ -96,7 +96,9 @@ INTERNAL = {
     "key type": state(1, 5, b""),
     "transaction": state(2, TRANSACTION.key(), TRANSACTION.value()),
     "share state": state(3, SHARE.key(), SHARE.value()),
-    "scheduled": state(4, QUEUE, msgpack.packb([0, 0, 1, 2, 3])),
+    "scheduled": state(4, QUEUE, msgpack.packb([0, 0, 1, 2, 3, bytes(16)])),
+    "no schedule id": state(4, QUEUE, msgpack.packb([0, 0, None, b"", []])),
+    "short schedule id": state(4, QUEUE, msgpack.packb([0, 0, None, b"", [], bytes(15)])),
     "retry": state(4, b"r" + bytes(40), b"\xff" * 10),
 }
 PAYLOADS = {

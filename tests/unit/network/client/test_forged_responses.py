@@ -72,7 +72,7 @@ def use(store: kafkalite.Store) -> None:
         ("Topics.get", description([])),
         ("Topics.get", description([[16, 1]], retention_ms=[])),
         ("Topics.scheduled", scheduled(1)),
-        ("Topics.scheduled", scheduled(0, 0, None, b"the same page again", [])),
+        ("Topics.scheduled", scheduled(0, 0, None, b"the same page again", [], bytes(16))),
         ("LookupRequest", {"partition_count": 2}),
         ("LookupRequest", {"start": 0, "end": 1}),
         ("ListOffsetsRequest", {"topics": []}),
