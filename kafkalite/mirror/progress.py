@@ -1,16 +1,15 @@
 """Progress: how far a partition has been copied, stored in the target's topic `kafkalite-mirror`.
 
 The key is the copy, the source's partition, its topic, the mirror's name (usually empty) and the source's cluster id:
-`orders/3/orders//iY1wSg…`. So each source of a copy has its own records. Earlier versions wrote `orders/3`.
-The value is JSON:
+`orders/3/orders//iY1wSg…`. So each source of a copy has its own records. The value is JSON:
 
     {"source": "iY1wSg…",             the cluster id of the source
      "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy
      "to": 3,                         the partition of the copy; it never changes, which keeps the records in order
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
-     "previous": [1498, 80211377],    the one before it; optional
-     "newest": [2, 1357041600000],    the greatest leader epoch and timestamp of the copied records; optional
+     "previous": [1498, 80211377],    the one before it, or null
+     "newest": [2, 1357041600000],    the greatest leader epoch and timestamp of the copied records
      "runs": [[0, 0, 1400], …]}       see `OffsetTranslator`; those of the last transaction may be missing
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
@@ -82,18 +81,18 @@ class PartitionProgress:
         return json.dumps(value, separators=(",", ":")).encode()
 
     @classmethod
-    def decode(cls, value: bytes, partition: int) -> Self:
+    def decode(cls, value: bytes) -> Self:
         """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
         fields: dict[str, Any] = json.loads(value)
         runs = [OffsetRun(*map(int, run)) for run in fields["runs"]]
         last = fields["last"]
-        previous = fields.get("previous")
-        epoch, timestamp_ms = map(int, fields.get("newest", (-1, -1)))
+        previous = fields["previous"]
+        epoch, timestamp_ms = map(int, fields["newest"])
         source_topic_id, copy_id = map(str, fields["topics"])
         return cls(
             str(fields["source"]),
             [source_topic_id, copy_id],
-            int(fields.get("to", partition)),
+            int(fields["to"]),
             int(fields["next"]),
             OffsetTranslator(runs or [OffsetRun(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
@@ -165,17 +164,14 @@ def read_progress(
     records = topic.read(start=after.ends if after else "earliest")
     latest = {record.key or b"": record for record in records if record.key != BARRIER}
 
-    # The keys of earlier versions are shorter. They are read first, so that the current keys supersede them.
-    for key in sorted(latest, key=len):
-        record = latest[key]
+    for key, record in latest.items():
         parts = key.decode(errors="replace").split("/", 4) if b"/" in key else ["", ""]
         name, partition, *source = parts
         try:
-            progress = PartitionProgress.decode(record.value or b"", int(partition))
-            if not source:  # An earlier version wrote only the topic and the partition.
-                source = [name, "", progress.source_id]
+            progress = PartitionProgress.decode(record.value or b"")
             route = Route(name, *source)
-            known.progress.setdefault(route, {})[int(partition)] = progress
+            number = int(partition)
+            known.progress.setdefault(route, {})[number] = progress
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
             problem = CorruptRecordError(
                 f"the record at offset {record.offset} of topic {TOPIC!r} is not a mirror's ({error!r:.200}): only "

@@ -1,6 +1,5 @@
 """Gateways that forward to a central store: its settings, renamed topics, and several sources in one topic."""
 
-import json
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -269,20 +268,6 @@ def test_records_that_are_removed_during_an_outage_are_reported(
     assert caplog.messages == [
         f"topic 't', partition 0: offsets {copied or 0} to 7 were removed from the source before they were copied"
     ]
-
-
-def test_progress_of_an_earlier_version_is_resumed(gateway: Gateway, center: Store) -> None:
-    a = gateway("a")
-    add(a)
-    run(a, center)
-    value = json.loads([record.value for record in center.topic(progress.TOPIC).read()][-1] or b"")
-    del value["to"]
-    center.delete_topic(progress.TOPIC)
-    center.topic(progress.TOPIC, cleanup_policy="compact").append(json.dumps(value).encode(), key=b"t/0")
-    for _ in range(2):
-        add(a)
-        assert run(a, center) == 3
-    assert_has_all(center, a)
 
 
 @pytest.mark.parametrize(
