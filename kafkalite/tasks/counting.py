@@ -15,7 +15,7 @@ deviates from this, as after a failure, the same commit appends one to the topic
 
     end of `unfinished` = READY + 2 * RUNNING + 3 * end of `successful` + end of `tally` + correction
 
-`recount` finds the correction, which accounts for what others have written, such as an operator or an earlier release.
+`recount` finds the correction, which accounts for what others have written, such as an operator.
 Until it has, the functions here read all tasks.
 """
 

@@ -42,7 +42,7 @@ class Slots:
 
 
 def running_tasks(topics: TaskTopics) -> list[Unfinished]:
-    """Return the RUNNING tasks, except those that an earlier release has started."""
+    """Return the RUNNING tasks, except any whose slot an operator has deleted."""
     values = dict.fromkeys(bytes(slot.value) for slot in topics.running.items())
     tasks = [_running_task(topics, value) for value in values]
     return [task for task in tasks if task is not None]

@@ -334,7 +334,7 @@ def _forced_abort(before: TransactionalId) -> EndedTransaction | None:
     if before.state is not TransactionalIdState.ONGOING:
         return None
 
-    # Earlier versions of kafkalite could begin a transaction in the very last epoch, which leaves none for fencing.
+    # No transaction begins in the highest epoch, which leaves none for fencing. But a malformed record can have one.
     fences = _fencing_epoch(before) > before.epoch
     return EndedTransaction(
         before.producer_id, before.epoch, before.partitions, before.offsets, is_commit=False, fences=fences

@@ -28,7 +28,7 @@ from kafkalite.system import disk
 
 SALT_SIZE: Final = 24
 NO_USER_ID: Final = -1
-"""The id of a user that was stored without one."""
+"""The id of a user whose record `user_id` was lost to damage."""
 _USERS: Final = index.CATALOG + msgpack.packb(("user", ""))[:-1]
 """The prefix of the users' rows in the index: the table's byte, and a packed key without the name."""
 

@@ -106,8 +106,9 @@ def decode(slot: bytes, name: str = "the store") -> Superblock | None:
     if magic != MAGIC:
         return None
     if version != FORMAT_VERSION:
-        fix = "upgrade kafkalite" if version > FORMAT_VERSION else "export it with the prerelease that wrote it"
-        raise StoreVersionError(f"{name} has format {version}, but this version supports {FORMAT_VERSION}: {fix}")
+        raise StoreVersionError(
+            f"{name} has format {version}, but this version supports {FORMAT_VERSION}: upgrade kafkalite"
+        )
     if state not in STATES:
         return None
     return Superblock(SuperblockState(state), *other_fields)

@@ -64,7 +64,7 @@ def test_what_root_creates_belongs_to_the_owner(home: Path, fork: Fork, name: st
 
 
 @pytest.mark.parametrize("name", ["s.klite", "s"])
-def test_opening_as_root_corrects_what_an_earlier_version_left(home: Path, fork: Fork, name: str) -> None:
+def test_opening_as_root_returns_files_to_the_owner(home: Path, fork: Fork, name: str) -> None:
     path = home / name
     fork(append, ANN, path).result()
     for left in [*home.rglob("*index"), *home.rglob("*.segment")]:

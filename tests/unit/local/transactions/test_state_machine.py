@@ -223,6 +223,6 @@ def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
 
 
 @pytest.mark.parametrize("event", [Expire(1 + TIMEOUT), Claim(NEXT, TIMEOUT, 2)])
-def test_a_transaction_that_an_earlier_version_opened_in_that_epoch_is_aborted(event: Event) -> None:
+def test_a_malformed_transaction_in_the_highest_epoch_is_aborted(event: Event) -> None:
     stuck = TransactionalId("a", PID, 2**15 - 1, TransactionalIdState.ONGOING, TIMEOUT, 1, 1, ADDED)
     assert step(stuck, event).ended == EndedTransaction(PID, 2**15 - 1, ADDED, {}, is_commit=False, fences=False)
