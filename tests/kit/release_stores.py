@@ -1,11 +1,10 @@
-"""Writes the golden stores of a release: `python -m tests.kit.release_stores`, once, before its tag.
+"""Writes the golden stores of this version: `python -m tests.kit.release_stores`.
 
 The stores have every kind of record. A *layout* is a single file or a directory. The archive has each layout twice: in
 `closed/`, and in `killed/`, as left by a process that died with group members and in-flight jobs. Next to the archive,
-a JSON file for each layout has what the release itself read from it.
+a JSON file for each layout has what this version read from it.
 
-These files never change: `test_release_stores.py` has their checksums.
-If the format grows before the tag, add another set, with a name such as `0.1.0-2` as the argument.
+Each run replaces the version's files, until the changelog no longer calls it unreleased. After that they never change.
 """
 
 import hashlib
@@ -40,10 +39,11 @@ from kafkalite.storage.index import checkpoint
 from kafkalite.system import clock
 from kafkalite.tasks import Task, Tasks
 from tests.kit import damage
-from tests.kit.golden_stores import ARCHIVES
 from tests.kit.wire_client import WireClient, batch_bytes, one_record_batch
 
-RELEASES = ARCHIVES.with_name("releases")
+ROOT = Path(__file__).parents[2]
+CHANGELOG = ROOT / "CHANGELOG.md"
+RELEASES = ROOT / "tests" / "unit" / "storage" / "golden" / "releases"
 LAYOUTS = {"file": "store.klite", "directory": "store/"}
 NOW = datetime(2013, 1, 1, 12, tzinfo=UTC)
 """The wall clock stands still at this time while the stores are written."""
@@ -445,12 +445,11 @@ def _topic_contents(store: Store, name: str) -> dict[str, Any]:
     }
 
 
-def main(release: str = kafkalite.__version__) -> None:
-    """Write the archive and the JSON files of a release, and print their checksums."""
-    files = [RELEASES / f"{release}.tar.xz", *(RELEASES / f"{release}-{layout}.json" for layout in LAYOUTS)]
-    existing = [path.name for path in files if path.exists()]
-    if existing:
-        sys.exit(f"golden stores never change, and these exist: {', '.join(existing)}. Pass a new name to add a set")
+def main() -> None:
+    """Write the archive and the JSON files of this version."""
+    release = kafkalite.__version__
+    if f"## {release}, unreleased" not in CHANGELOG.read_text(encoding="utf-8"):
+        sys.exit(f"{release} is released, so its golden stores never change: begin the next version first")
 
     clock.wall_ns = lambda: NOW_MS * 1_000_000
     RELEASES.mkdir(exist_ok=True)
@@ -460,7 +459,7 @@ def main(release: str = kafkalite.__version__) -> None:
             Path("work").mkdir()
             write_layout(name)
 
-        with tarfile.open(RELEASES / f"{release}.tar.xz", "x:xz") as archive:
+        with tarfile.open(RELEASES / f"{release}.tar.xz", "w:xz") as archive:
             archive.add("closed")
             archive.add("killed")
 
@@ -469,9 +468,6 @@ def main(release: str = kafkalite.__version__) -> None:
                 text = json.dumps(contents(store), indent=1)
             (RELEASES / f"{release}-{layout}.json").write_text(text + "\n")
 
-    for path in sorted(files):
-        print(f'"{path.name}": "{hashlib.sha256(path.read_bytes()).hexdigest()}",')
-
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

@@ -67,6 +67,8 @@ def recorded_layouts() -> list[str]:
 def test_no_layout_changes_without_a_new_schema() -> None:
     file = LAYOUTS / f"{index.SCHEMA}.txt"
     if os.environ.get("REWRITE") and not file.exists():
+        for outdated_file in LAYOUTS.iterdir():
+            outdated_file.unlink()
         file.write_text("\n".join(describe_layouts()) + "\n", encoding="utf-8")
 
     assert describe_layouts() == recorded_layouts(), (
