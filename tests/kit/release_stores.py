@@ -35,6 +35,7 @@ from kafkalite.sql import QueryRunner
 from kafkalite.storage import catalog
 from kafkalite.storage.access import quotas
 from kafkalite.storage.cleaner import purge
+from kafkalite.storage.cleaner.scheduler import CleanerScheduler
 from kafkalite.storage.index import checkpoint
 from kafkalite.system import clock
 from kafkalite.tasks import Task, Tasks
@@ -454,7 +455,9 @@ def main() -> None:
     clock.wall_ns = lambda: NOW_MS * 1_000_000
     RELEASES.mkdir(exist_ok=True)
 
-    with tempfile.TemporaryDirectory() as directory, chdir(directory):
+    # One JSON file describes both copies of a store, so no cleaning may happen between them.
+    without_regular_cleaning = mock.patch.object(CleanerScheduler, "_start_timer")
+    with without_regular_cleaning, tempfile.TemporaryDirectory() as directory, chdir(directory):
         for name in LAYOUTS.values():
             Path("work").mkdir()
             write_layout(name)
