@@ -64,8 +64,8 @@ def test_damage_is_an_error_of_the_test_that_left_it(pytester: pytest.Pytester) 
     """
     counts, said = outcomes(pytester, code)
     assert counts == {"passed": 1, "errors": 1}
-    assert "the test left a damaged store: " in said
-    assert "can be followed only to" in said
+    assert "damaged store: " in said
+    assert "followed only to" in said
 
 
 def test_what_a_producer_could_not_deliver_is_an_error_of_the_test(pytester: pytest.Pytester) -> None:

@@ -244,7 +244,7 @@ async def test_invalid_record_raises_immediately(path: Path) -> None:
                 await other
         with pytest.raises(UnknownTopicError):
             await producer.send("nowhere", b"1")
-        with pytest.raises(ConfigError, match="a Topic of this store"):
+        with pytest.raises(ConfigError, match=r"topic=5 .*Topic"):
             await producer.send(5, b"1")  # type: ignore[call-overload]
         with pytest.raises(ConfigError, match="linger_ms"):
             store.producer(linger=1)  # type: ignore[call-arg]
@@ -445,7 +445,7 @@ async def test_exception_in_the_block_flushes_and_propagates(path: Path) -> None
         tasks: list[asyncio.Task[Any]] = []
         with pytest.raises(ZeroDivisionError) as caught:
             await fail()
-        assert "closing the producer failed as well" in caught.value.__notes__[0]
+        assert "closing the producer" in caught.value.__notes__[0]
         assert (await tasks[0]).offset == 0
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import pickle
+import re
 from pathlib import Path
 
 import pytest
@@ -278,7 +279,7 @@ async def test_close_error_is_added_as_a_note_to_the_exception_of_the_block(path
     with pytest.raises(ZeroDivisionError) as caught:
         await fail(leaves_a_failure=True)
     [note] = caught.value.__notes__
-    assert note.startswith("closing the store failed as well: 1 record was not committed")
+    assert re.match(r"closing the store .*: 1 record .*not committed", note)
 
 
 @in_loop

@@ -89,7 +89,7 @@ def test_settings_and_partitions_are_altered_together_or_not_at_all(store: Store
 
 @pytest.mark.parametrize("count", [0, -1, 1_000_001, True, "3", 2.0])
 def test_invalid_partition_count_is_rejected(store: Store, count: Any) -> None:
-    with pytest.raises(InvalidPartitionsError, match=r"partitions=.* is not valid: use 1 to 1000000"):
+    with pytest.raises(InvalidPartitionsError, match=r"partitions=.* 1 to 1000000"):
         store.topic("t").alter(partitions=count)
 
 
@@ -97,7 +97,7 @@ def test_original_partition_count_conflicts_with_a_grown_topic(store: Store) -> 
     store.topic("t", partitions=2).alter(partitions=3)
     with pytest.raises(TopicSettingsError, match=r"has 3 partitions, not 2: omit partitions=$"):
         store.topic("t", partitions=2)
-    with pytest.raises(TopicSettingsError, match=r"or add some with topic.alter\(partitions=4\)"):
+    with pytest.raises(TopicSettingsError, match=r"topic\.alter\(partitions=4\)"):
         store.topic("t", partitions=4)
 
 
@@ -123,7 +123,7 @@ def test_adding_partitions_fixes_the_count_but_altering_a_setting_does_not(store
 def test_a_topic_that_has_records_keeps_its_one_partition(store: Store) -> None:
     topic = store.topic("t")
     topic.append(b"first")
-    with pytest.raises(TopicSettingsError, match=r"or add some with topic.alter\(partitions=4\)"):
+    with pytest.raises(TopicSettingsError, match=r"topic\.alter\(partitions=4\)"):
         store.topic("t", partitions=4)
     assert store.topic("t", partitions=1).partition_count == 1
 

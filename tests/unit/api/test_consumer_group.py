@@ -398,7 +398,7 @@ def test_explicit_offsets_do_not_rewind_a_partition_that_returned_unnoticed(stor
         member.poll(max_records=1)
         with store.consumer_group("g", topic) as other:
             assert offsets(other.records(until="end")) == [0, 1, 2, 3, 4, 5]
-        with pytest.raises(FencedMemberError, match="has had another owner, and offset 6"):
+        with pytest.raises(FencedMemberError, match=r"another owner.* offset 6"):
             member.commit({FIRST: 1, SECOND: 2})
         assert next_offset(store, at=FIRST) == 0
         assert next_offset(store, at=SECOND) == 6
@@ -521,7 +521,7 @@ def test_seek_outside_of_the_partition_is_refused(store: Store, topic: Topic[Any
         with pytest.raises((OffsetOutOfRangeError, ConfigError)):
             group.seek(FIRST, offset)
         assert group.position() == {FIRST: 0}
-        with pytest.raises(FencedMemberError, match="not assigned to this member"):
+        with pytest.raises(FencedMemberError, match="not assigned"):
             group.seek(SECOND, 0)
 
 

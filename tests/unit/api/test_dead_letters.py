@@ -111,7 +111,7 @@ def test_invalid_arguments_are_refused(store: kafkalite.Store) -> None:
         kafkalite.resend(store, "failed", where="a")  # type: ignore[arg-type]
     store.topic("failed.skipped").append(b"other")
     for call in (kafkalite.dead_letters, kafkalite.resend):
-        with pytest.raises(ConfigError, match="do not use a topic of that name for anything else"):
+        with pytest.raises(ConfigError, match=r"offset \d+ .*by resend"):
             call(store, "failed")
 
 

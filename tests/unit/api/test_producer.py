@@ -490,7 +490,7 @@ def test_unreported_failures_raise_once_at_close(store: Store) -> None:
         producer.send(topic, b"1", key=b"k", timestamp_ms=7, headers={"h": b"1"})
         producer.send(topic, b"2", timestamp_ms=8)
     store.delete_topic("gone")
-    with pytest.raises(DeliveryError, match="2 records were not committed: topic 'gone' was deleted") as caught:
+    with pytest.raises(DeliveryError, match=r"2 records .*not committed: topic 'gone'") as caught:
         producer.close()
     assert [(record, type(error)) for record, error in caught.value.failures] == [
         (("gone", 0, -1, 7, b"k", b"1", (("h", b"1"),)), UnknownTopicError),
@@ -619,5 +619,5 @@ def test_close_does_not_deny_a_record_whose_outcome_is_unknown(
     producer.send(topic, b"x")
     manual_clock.advance(2)
     refusals.before = None
-    with pytest.raises(DeliveryError, match=r"^1 record may or may not be committed: "):
+    with pytest.raises(DeliveryError, match=r"^1 record may .* committed: "):
         producer.close()

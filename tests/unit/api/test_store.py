@@ -335,7 +335,7 @@ def test_closed_store_refuses_calls_and_close_is_idempotent(open_store: OpenStor
     store.topic("t").append(b"v")
     store.close()
     store.close()
-    with pytest.raises(ClosedError, match=r"s\.klite is closed: open it again"):
+    with pytest.raises(ClosedError, match=r"s\.klite is closed.*connect\(\)"):
         USES[name](store)
     store.__exit__(None, None, None)
     assert "closed" in repr(store)

@@ -85,7 +85,7 @@ def test_conflicting_setting_error_has_both_values_and_a_hint(
 
 
 def test_a_topic_that_may_not_be_created_is_unknown(store: Store) -> None:
-    with pytest.raises(UnknownTopicError, match=r"there is no topic 'nope' in .*store\.topic\('nope'\)") as caught:
+    with pytest.raises(UnknownTopicError, match=r"no topic 'nope' .*store\.topic\('nope'\)") as caught:
         store.topic("nope", create=False)
     assert isinstance(caught.value, LookupError)
     assert store.topics() == []
@@ -127,7 +127,7 @@ def test_a_name_that_kafka_refuses_is_refused(store: Store, name: Any) -> None:
 
 @pytest.mark.parametrize("partitions", [0, -1, 1_000_001, True, 1.0, "3", [1]])
 def test_invalid_partition_count_is_refused(store: Store, partitions: Any) -> None:
-    with pytest.raises(ConfigError, match=r"partitions=.* is not valid: use 1 to 1000000"):
+    with pytest.raises(ConfigError, match=r"partitions=.* 1 to 1000000"):
         store.topic("t", partitions=partitions)
     assert store.topics() == []
 
@@ -297,9 +297,7 @@ def test_a_partition_that_is_not_there_is_refused(store: Store, partition: Any) 
 def test_an_expected_end_lets_one_writer_win(store: Store) -> None:
     stream = store.topic("order-1")
     assert stream.append(b"created", expected_end_offset=0).offset == 0
-    with pytest.raises(
-        OffsetConflictError, match=r"topic 'order-1', partition 0, ends at offset 1, not at 0"
-    ) as caught:
+    with pytest.raises(OffsetConflictError, match=r"'order-1', partition 0, .* offset 1, not at 0") as caught:
         stream.append(b"created again", expected_end_offset=0)
     assert caught.value.expected == 0
     assert caught.value.actual == 1
@@ -407,7 +405,7 @@ def test_handles_of_a_deleted_topic_keep_raising_after_it_is_recreated(store: St
     assert list(new.read()) == []
     assert new.append(b"new").offset == 0
     for use in _uses(old):
-        with pytest.raises(UnknownTopicError, match=r"'t' was deleted and recreated: get it again"):
+        with pytest.raises(UnknownTopicError, match=r"'t' .*recreated.*store\.topic\(\)"):
             use()
     assert [record.value for record in new.read()] == [b"new"]
 

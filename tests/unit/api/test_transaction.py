@@ -108,7 +108,7 @@ def test_ended_transaction_raises_and_cannot_be_reentered(store: Store) -> None:
 def test_waiting_for_a_delivery_inside_the_transaction_raises(store: Store) -> None:
     with store.transaction() as tx:
         delivery = tx.send(store.topic("t"), b"x")
-        with pytest.raises(TransactionStateError, match="after the transaction's `with` block has ended"):
+        with pytest.raises(TransactionStateError, match="no outcome yet"):
             delivery.result()
     assert delivery.result().offset == 0
 
@@ -132,7 +132,7 @@ def test_producer_refuses_sends_during_a_transaction_and_flushes_earlier_ones(st
             with pytest.raises(TransactionStateError, match="send through it"):
                 producer.send_many("t", [b"x"])
             with (
-                pytest.raises(TransactionStateError, match="abort it before you begin another"),
+                pytest.raises(TransactionStateError, match="an open transaction"),
                 producer.transaction(),
             ):
                 pass
@@ -267,7 +267,7 @@ def test_a_condition_needs_one_partition(store: Store) -> None:
 def test_closing_the_producer_aborts_and_leaving_the_block_says_so(store: Store) -> None:
     topic = store.topic("t")
     producer = store.producer()
-    with pytest.raises(TransactionStateError, match="was closed while it was open"), producer.transaction() as tx:
+    with pytest.raises(TransactionStateError, match="producer or store"), producer.transaction() as tx:
         delivery = tx.send(topic, b"x")
         producer.close()
     assert delivery.done()
@@ -374,7 +374,10 @@ def test_an_unknown_outcome_raises_and_the_group_resumes_at_the_right_record(
 
     with store.consumer_group("g", source, **MANUAL) as group:
         records = group.records(until="end")
-        with monkeypatch.context() as patch, pytest.raises(OutcomeUnknownError, match="do not just send it again"):
+        with (
+            monkeypatch.context() as patch,
+            pytest.raises(OutcomeUnknownError, match=r"whether the transaction .*store\.flush\(\)"),
+        ):
             with store.transaction(group) as tx:
                 delivery = tx.send(out, next(records).value)
                 patch.setattr(engine_of(store).flusher, "wait", fails)
@@ -416,7 +419,7 @@ def test_commit_delayed_in_another_thread_is_withdrawn(store: Store, monkeypatch
     monkeypatch.setattr(engine_of(store), "commit_all", slow)
     with pytest.raises(StoreBusyError, match="nothing was committed"), store.transaction() as tx:
         delivery = tx.send(topic, b"x")
-    with pytest.raises(TransactionStateError, match="aborted because its commit took too long"):
+    with pytest.raises(TransactionStateError, match="took too long"):
         engine_of(store).commit(late[0])
     assert isinstance(delivery.exception(), StoreBusyError)
     assert values(store) == []

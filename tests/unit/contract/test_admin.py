@@ -211,7 +211,7 @@ def test_a_store_is_compacted_and_purged_on_request(store: kafkalite.Store) -> N
 
 @only(*CLUSTERS)
 def test_apache_kafka_cannot_be_told_to_purge(store: kafkalite.Store) -> None:
-    with pytest.raises(UnsupportedError, match="cannot be told to purge"):
+    with pytest.raises(UnsupportedError, match=r"brokers .* purge"):
         store.compact(purge=True)
 
 
@@ -221,7 +221,7 @@ def test_a_connection_refuses_operations_on_files(store: kafkalite.Store, tmp_pa
     calls = [store.check, partial(store.backup, copy)]
 
     for call in calls:
-        with pytest.raises(UnsupportedError, match="works on the files of a store"):
+        with pytest.raises(UnsupportedError, match="network connection"):
             call()
 
     for function in (kafkalite.check, kafkalite.vacuum):

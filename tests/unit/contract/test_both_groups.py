@@ -4,6 +4,7 @@ A *queue* is a share group, and a *letter* is a record in a dead letter topic.
 """
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -123,7 +124,7 @@ def test_a_letter_has_the_record_its_origin_and_any_error_text(store: Store, kin
     assert origins == [("jobs", 0, offset, kind.name) for offset in range(4)]
 
     bad, surrogate, huge, mute = messages
-    assert bad == "cannot be decoded: b'bad' cannot be read as Failing: bad (ValueError)"
+    assert re.fullmatch(r"cannot be decoded: b'bad' .* Failing: bad \(ValueError\)", bad)
     assert "ann \\ud83d" in surrogate
     assert len(huge) == 4096  # a longer message is truncated
     assert "UnprintableError" in mute

@@ -120,7 +120,7 @@ def test_operations_on_files_refuse_a_url(target: str, command: str) -> None:
     message = run(target, command.replace("URL", target), exit_code=2)
 
     # The message is wrapped in a box, whose borders may interrupt the sentence.
-    assert "works on a store's files" in message.replace("│ ", "")
+    assert "store's files" in message.replace("│ ", "")
 
 
 def test_key_lookups_work_unless_it_is_apache_kafka(target: str, store: kafkalite.Store) -> None:

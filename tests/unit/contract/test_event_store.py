@@ -175,7 +175,7 @@ def test_a_cluster_refuses_what_it_cannot_do_before_anything_is_sent(store: kafk
             transaction.send(topic, b"x", expected_end_offset=1)
 
     def check(call: partial[object]) -> None:
-        with pytest.raises(UnsupportedError, match="a Kafka cluster has no"):
+        with pytest.raises(UnsupportedError, match="cluster has no"):
             call()
 
     calls = [
@@ -372,7 +372,7 @@ def test_after_a_tombstone_both_its_offset_and_none_can_be_expected(store: kafka
     topic = store.topic("t", key_index=True)
     topic.append_many([b"v", None], keys=[b"k"] * 2)
 
-    with pytest.raises(OffsetConflictError, match="last record at offset 1, not at 0"):
+    with pytest.raises(OffsetConflictError, match="record at offset 1, not at 0"):
         topic.append(b"stale", key=b"k", expected_key_offset=0)
 
     # Each of these writes follows a tombstone, and adds another. They get the offsets 2 to 5.

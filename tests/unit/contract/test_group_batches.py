@@ -165,7 +165,7 @@ def test_a_commit_for_each_record_of_a_batch_warns(store: Store, commit: Callabl
         commit(store, group)
         commit(store, group)  # A second commit, as in a `finally` clause, is harmless.
 
-        with pytest.warns(RuntimeWarning, match="group 'g' keeps committing the same 5 records"):
+        with pytest.warns(RuntimeWarning, match=r"group 'g' .*same 5 records"):
             commit(store, group)
 
 

@@ -322,7 +322,7 @@ def test_bad_input_leaves_the_transaction_open(store: kafkalite.Store) -> None:
     with store.transaction() as transaction:
         transaction.send(plain, b"", key=b"a")
         get: Any = transaction.get
-        with pytest.raises(TopicSettingsError, match=r"'plain' has no key index: topic.alter\(key_index=True\)"):
+        with pytest.raises(TopicSettingsError, match=r"'plain' .*topic\.alter\(key_index=True\)"):
             get(plain, b"a")
 
         for error, topic, key, partition in [

@@ -28,7 +28,7 @@ def test_records_appear_together_at_the_end(store: kafkalite.Store) -> None:
             assert not delivery.done()
             assert values(first_topic) == ""
             assert values(second_topic) == ""
-            with pytest.raises(TransactionStateError, match="ask for the result of a delivery after"):
+            with pytest.raises(TransactionStateError, match="no outcome yet"):
                 delivery.result()
             with pytest.raises(TransactionStateError, match="open"):
                 producer.send(first_topic, "x")
@@ -212,6 +212,6 @@ def test_a_topic_of_another_cluster_is_refused(store: kafkalite.Store, open_stor
         kafkalite.serve(open_store(":memory:"), port=0) as server,
         kafkalite.connect(f"kafka://{server.bootstrap}") as other_store,
         store.transaction() as transaction,
-        pytest.raises(ConfigError, match="a Topic of this store"),
+        pytest.raises(ConfigError, match=r"topic=.* this store"),
     ):
         transaction.send(other_store.topic("t"), b"a")

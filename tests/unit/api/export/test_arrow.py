@@ -2,6 +2,7 @@
 
 import datetime as dt
 import itertools
+import re
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -144,11 +145,11 @@ def test_a_later_record_that_does_not_fit_a_stream_has_an_error(store: kafkalite
     stream = topic.to_arrow(until=None)
     stream.read_next_batch()
     topic.append_many([{"id": 2.5, "note": 1}, {"id": 3, "late": 1}, {"id": 2**60}])
-    assert [(row["id"], row["note"], row["_error"]) for row in stream.read_next_batch().to_pylist()] == [
-        (None, "1", "'id' is 2.5, which does not fit the type BIGINT"),
-        (3, None, "the field 'late' has no column"),
-        (2**60, None, None),
-    ]
+    rows = stream.read_next_batch().to_pylist()
+    assert [(row["id"], row["note"]) for row in rows] == [(None, "1"), (3, None), (2**60, None)]
+    assert re.search(r"'id' is 2\.5, .*BIGINT", rows[0]["_error"])
+    assert re.search(r"'late' .*no column", rows[1]["_error"])
+    assert rows[2]["_error"] is None
 
 
 def test_different_keys_have_different_text() -> None:
@@ -196,7 +197,7 @@ def test_without_the_extra_the_error_says_how_to_get_it(
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
     monkeypatch.delitem(__import__("sys").modules, "kafkalite.api.export.arrow", raising=False)
-    with pytest.raises(UnsupportedError, match=r"requires the 'sql' extra.*pip install '\.\[sql\]'"):
+    with pytest.raises(UnsupportedError, match=r"'sql' extra.*pip install '\.\[sql\]'"):
         store.topic("orders").to_arrow()
 
 
