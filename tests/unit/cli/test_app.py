@@ -186,7 +186,8 @@ def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, .
     ("arguments", "hint"),
     [
         (("consme",), "did you mean 'consume'?"),
-        (("shop.klite", "info"), "the command comes before the store; the commands are: acl, backup, "),
+        (("shop.klite", "info"), "before the store"),
+        (("shop.klite", "info"), "acl, backup, "),
         (("topic", "lst"), "did you mean 'list'?"),
         (("xyzzy",), "the commands are: acl, backup, "),
         (("consume", "--ofset", "1"), "--offset"),

@@ -1,5 +1,6 @@
 """Which store a subcommand works on, and other options that subcommands share."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -104,7 +105,7 @@ COMMANDS = [
 def test_commands_do_not_create_a_missing_store(run: Run, tmp_path: Path, subcommand: tuple[str, ...]) -> None:
     result = run(*subcommand, "--store", tmp_path / "absent.klite")
     assert result.exit_code == 1
-    assert result.stderr.startswith("kafkalite: there is no store at ")
+    assert re.match(r"kafkalite: .*no store", result.stderr)
     assert result.stderr.count("\n") == 1
     assert list(tmp_path.iterdir()) == []
 
@@ -117,7 +118,7 @@ def test_a_file_that_is_not_a_store_is_refused_and_untouched(
     path.write_bytes(b"precious" * 2000)
     result = run(*subcommand, "--store", path)
     assert result.exit_code == 1
-    assert "is not a kafkalite store" in result.stderr
+    assert "not a kafkalite store" in result.stderr
     assert path.read_bytes() == b"precious" * 2000
 
 

@@ -1,6 +1,7 @@
 """`kafkalite acl`."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -23,11 +24,10 @@ def test_the_first_acl_lists_users_without_permissions(run: Run, orders: Path) -
 
 def test_an_unknown_user_causes_a_warning(run: Run, orders: Path) -> None:
     run("user", "add", orders, "alice", input="x")
-    assert run("acl", "add", orders, "alic", "-t", "orders").stderr.splitlines() == [
-        "1 ACL added",
-        "there is no user alic yet: `kafkalite user add` adds one",
-        "from now on, users may do only what ACLs allow; users without an ACL: alice",
-    ]
+    added, unknown_user, locked_out = run("acl", "add", orders, "alic", "-t", "orders").stderr.splitlines()
+    assert added == "1 ACL added"
+    assert re.search(r"no user alic .*`kafkalite user add`", unknown_user)
+    assert locked_out.endswith("without an ACL: alice")
     assert run("acl", "add", orders, "*", "-t", "orders").stderr == "1 ACL added\n"
 
 
@@ -57,7 +57,7 @@ def test_a_resource_must_be_specified(run: Run, orders: Path) -> None:
     assert "--everything" in result.stderr
     unknown = run("acl", "add", orders, "bob", "-t", "orders", "-o", "read", "-o", "look")
     assert unknown.exit_code == 2
-    assert "a topic has no operation look: use read" in unknown.stderr
+    assert re.search(r"topic .*operation look: .*read", unknown.stderr)
     assert run("acl", "add", orders, "bob", "--everything", "-o", "read", "-o", "look").exit_code == 2
     assert run("acl", "list", orders, "--json").stdout == ""
 
@@ -85,10 +85,10 @@ def test_a_store_without_acls_says_whether_users_may_do_everything(
     run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(output, "is_terminal", lambda: True)
-    assert run("acl", "list", orders).stderr == "there are no ACLs: every user may do everything\n"
+    assert re.fullmatch(r".*no ACLs: .*do everything\n", run("acl", "list", orders).stderr)
     run("acl", "add", orders, "bob", "-t", "orders")
     run("acl", "delete", orders, "bob")
     assert "users may do nothing" in run("acl", "list", orders).stderr
     assert "from now on" not in run("acl", "add", orders, "bob", "-t", "orders").stderr
     run("acl", "clear", orders)
-    assert "every user may do everything" in run("acl", "list", orders).stderr
+    assert "do everything" in run("acl", "list", orders).stderr

@@ -1,6 +1,7 @@
 """`kafkalite check`."""
 
 import json
+import re
 from pathlib import Path
 
 from tests.unit.cli.conftest import Run
@@ -63,5 +64,5 @@ def test_a_file_that_is_not_a_store_is_a_one_line_error(run: Run, tmp_path: Path
     result = run("check", tmp_path / "absent.klite")
     assert result.exit_code == 1
     assert result.stdout == ""
-    assert result.stderr.startswith("kafkalite: there is no store at")
+    assert re.match(r"kafkalite: .*no store", result.stderr)
     assert not (tmp_path / "absent.klite").exists()

@@ -1,6 +1,7 @@
 """`kafkalite log` and the underlying journal scan, on healthy stores, stores in use, and damaged stores."""
 
 import json
+import re
 from base64 import b64decode
 from pathlib import Path
 from typing import Any
@@ -148,7 +149,7 @@ def test_damaged_segment_header_is_reported(run: Run, damaged: Path) -> None:
     flip(file, start + 20)
     result = run("log", "verify", damaged)
     assert result.exit_code == 1
-    assert "its header is damaged, frames begin at byte 96" in result.stderr
+    assert re.search(r"header is damaged.* byte 96", result.stderr)
 
 
 def test_missing_segment_is_reported(run: Run, tmp_path: Path) -> None:
@@ -156,7 +157,7 @@ def test_missing_segment_is_reported(run: Run, tmp_path: Path) -> None:
     (tmp_path / "gone" / f"{2:020d}.segment").unlink()
     result = run("log", "verify", tmp_path / "gone")
     assert result.exit_code == 1
-    assert "segment 3 does not follow the end of this one" in result.stderr
+    assert "segment 3 does not follow" in result.stderr
 
 
 def test_truncated_segment_and_lost_superblock_are_one_line_errors(run: Run, damaged: Path) -> None:

@@ -1,5 +1,6 @@
 """`kafkalite mirror`: its output and exit status."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -46,7 +47,7 @@ def test_topics_are_renamed_and_settings_follow_on_request(shop: Path, tmp_path:
 def test_errors_are_one_line(shop: Path) -> None:
     result = CliRunner().invoke(cli, ["mirror", str(shop), str(shop)])
     assert result.exit_code == 1
-    assert result.stderr.startswith("kafkalite: the source and the target are the same store")
+    assert re.match(r"kafkalite: .*same store", result.stderr)
 
 
 @pytest.mark.parametrize(

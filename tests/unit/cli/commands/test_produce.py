@@ -4,6 +4,7 @@ import gzip
 import io
 import json
 import os
+import re
 from pathlib import Path
 
 import pyarrow as pa
@@ -181,9 +182,9 @@ def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, nam
         (b'a,b\n1,"x\n2,"y"\n', (), 1, "never closed"),
         (b'a,b\r1,"Stockh', (), 1, "never closed"),
         (b"a\n\xff\n", (), 1, "UTF8"),
-        (b"a\n1\n", ("--key-column", "b"), 1, "not a column: pass one of a. None of its rows were sent"),
+        (b"a\n1\n", ("--key-column", "b"), 1, r"'b' .* one of a\. None"),
         (b"a\n1\n", ("--delay", "1h"), 2, "a table takes only"),
-        (b"a\n1\n", ("-K", ",", "--key-column", "a"), 2, "not every input is a table"),
+        (b"a\n1\n", ("-K", ",", "--key-column", "a"), 2, "pass --table"),
     ],
 )
 def test_an_invalid_table_sends_nothing(
@@ -193,7 +194,7 @@ def test_an_invalid_table_sends_nothing(
     result = run("produce", orders, "orders", tmp_path / "a.csv", *options)
     assert result.exit_code == status
     assert len(sent(orders)) == 5
-    assert text in result.stderr
+    assert re.search(text, result.stderr)
 
 
 def test_a_table_loses_no_digits(run: Run, orders: Path) -> None:

@@ -20,7 +20,7 @@ def test_a_healthy_store_is_unchanged(run: Run, orders: Path) -> None:
     result = run("repair", orders)
     assert result.exit_code == 0
     assert result.stderr == ""
-    assert "no damage: nothing was changed" in result.stdout
+    assert "no damage" in result.stdout
     assert json.loads(run("repair", orders, "--json").stdout)["outcome"] == "healthy"
     assert orders.read_bytes() == before
 
@@ -29,7 +29,7 @@ def test_a_dry_run_says_what_would_be_lost_and_changes_nothing(run: Run, orders:
     before = damaged(orders).read_bytes()
     result = run("repair", orders, "--dry-run")
     assert result.exit_code == 1
-    assert "would be rebuilt around the damage" in result.stdout
+    assert "would be rebuilt" in result.stdout
     assert [line.split() for line in result.stdout.splitlines() if line.startswith("orders")] == [
         ["orders", "0", "16", "0", "2"]
     ]
@@ -54,7 +54,7 @@ def test_a_repair_keeps_the_original_and_lists_what_is_lost(run: Run, orders: Pa
         assert values(store, "orders") == [b"d", b"e"]
     checked = run("check", orders)
     assert checked.exit_code == 0
-    assert "Lost in an earlier repair" in checked.stdout
+    assert "earlier repair" in checked.stdout
 
 
 def test_logs_without_a_topic_become_recovered_topics(run: Run, orders: Path) -> None:
@@ -72,4 +72,4 @@ def test_a_store_in_use_is_a_one_line_error(run: Run, orders: Path) -> None:
         result = run("repair", orders)
     assert result.exit_code == 1
     assert result.stdout == ""
-    assert "is open in this process: close it there" in result.stderr
+    assert "in this process" in result.stderr

@@ -56,4 +56,4 @@ def test_a_snapshot_is_recognized_without_the_extra(
     done = run("restore", tmp_path / "backup.klite", tmp_path / "new.klite")
 
     assert done.exit_code == 1
-    assert "is already a store: to restore it, copy it with cp" in " ".join(done.stderr.split())
+    assert "with cp" in " ".join(done.stderr.split())

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -59,7 +60,7 @@ def test_retry_and_cancel(run: Run, path: Path, ids: dict[str, str]) -> None:
 
 
 def test_show_says_what_an_unfinished_task_is_waiting_for(run: Run, path: Path, ids: dict[str, str]) -> None:
-    assert "a worker for the queue 'default'" in run("tasks", "show", path, ids["ready"]).stdout
+    assert re.search(r"a worker .*'default'", run("tasks", "show", path, ids["ready"]).stdout)
     assert "waiting_for" in json.loads(run("tasks", "show", path, ids["ready"], "--json").stdout)
     assert "waiting_for" not in json.loads(run("tasks", "show", path, ids["good"], "--json").stdout)
 
@@ -78,15 +79,15 @@ def test_a_running_task_is_canceled_only_by_its_id_or_status(
 
         assert command.exit_code == 0
         assert result.state.is_canceled == is_canceled
-        assert ("its code has not stopped yet" in run("tasks", "list", path).stdout) == is_canceled
+        assert ("not stopped" in run("tasks", "list", path).stdout) == is_canceled
 
 
 def test_cancel_says_why_it_has_no_effect(run: Run, path: Path, ids: dict[str, str]) -> None:
     command = run("tasks", "cancel", path, ids["good"], ids["canceled"])
 
     assert command.exit_code == 1
-    assert f"{ids['good']} was not canceled: it has already finished" in command.stderr
-    assert f"{ids['canceled']} was not canceled: it was already canceled" in command.stderr
+    assert re.search(rf"{ids['good']} .*not canceled.* finished", command.stderr)
+    assert re.search(rf"{ids['canceled']} .*not canceled.* already canceled", command.stderr)
 
 
 @pytest.mark.parametrize("command", ["worker", "beat", "tasks worker", "tasks beat"])

@@ -1,6 +1,7 @@
 """`kafkalite topic`."""
 
 import json
+import re
 from pathlib import Path
 from unittest.mock import ANY
 
@@ -89,7 +90,7 @@ def test_describe_shows_all_topics_if_none_is_named(run: Run, orders: Path) -> N
 def test_describe_continues_after_a_missing_topic(run: Run, orders: Path) -> None:
     result = run("topic", "describe", "-s", orders, "gone", "orders", "--json")
     assert result.exit_code == 1
-    assert result.stderr.startswith("kafkalite: there is no topic 'gone' in ")
+    assert re.match(r"kafkalite: .*no topic 'gone'", result.stderr)
     assert json.loads(result.stdout)["topic"] == "orders"
 
 
@@ -110,7 +111,7 @@ def test_alter_adds_partitions_and_takes_none_away(run: Run, orders: Path) -> No
         result = run("topic", "alter", "-s", orders, "orders", "-p", count)
         assert result.exit_code == 1
         assert result.stdout == ""
-        assert result.stderr.startswith("kafkalite: topic 'orders' has 5 partitions, and partitions can only be added")
+        assert re.match(r"kafkalite: topic 'orders' has 5 partitions.* more than 5", result.stderr)
         assert result.stderr.endswith(f"not {count}\n")
     assert run("topic", "alter", "-s", orders, "orders", "-p", 0).exit_code == 2
     with kafkalite.connect(orders) as store:

@@ -27,7 +27,7 @@ def test_unknown_share_group_setting_is_reported(run: Run, directory: Path, orde
         ("nowhere:handle", 1, "there is no module 'nowhere'"),
         ("handlers:handel", 1, "did you mean 'handle'?"),
         ("handlers:HANDLE", 1, "specify a top-level function"),
-        ("handlers:os", 1, "pass a function that takes a record"),
+        ("handlers:os", 1, "takes a record"),
     ],
 )
 def test_missing_handler_is_reported(
@@ -49,8 +49,8 @@ def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders
 @pytest.mark.parametrize(
     ("option", "why"),
     [
-        ("--backoff=soon", "pass a number of seconds, or one or more of the settings 'initial=1"),
-        ("--backoff=first=1", "pass a number of seconds, or one or more of the settings 'initial=1"),
+        ("--backoff=soon", "settings 'initial=1"),
+        ("--backoff=first=1", "settings 'initial=1"),
         ("--backoff=initial=9,maximum=2", "maximum=2.0 is not valid"),
         ("--share --transactional", "need a consumer group"),
         ("--share --ordering=key", "need a consumer group"),

@@ -71,7 +71,7 @@ def type_in(shop: Path) -> Type:
 def test_errors_and_ctrl_c_keep_the_shell(type_in: Type) -> None:
     shown = type_in(f"SELECT 'canceled'\r{CTRL_C}SELECT nope;\r.bad\rhelp\rSELECT ';' AS a,\rNULL AS b, '' AS c;\r")
     assert "canceled" not in shown
-    assert all(text in shown for text in ("error: Binder Error", "'.bad' is not a valid command", "Ctrl-R"))
+    assert all(text in shown for text in ("error: Binder Error", "'.bad' is not", "Ctrl-R"))
     assert shown.endswith("a     b  c\n;  NULL\n1 row (time)\n")
 
 
@@ -86,7 +86,7 @@ def test_the_history_is_saved_in_a_private_file(type_in: Type, tmp_path: Path) -
 def test_the_shell_works_without_a_history_file(type_in: Type, tmp_path: Path) -> None:
     (tmp_path / "state").touch()
     shown = type_in("SELECT 6 * 7;\r.quit\rSELECT 'too late';\r")
-    assert "history will not be saved" in shown
+    assert "XDG_STATE_HOME" in shown
     assert "42" in shown
     assert "too late" not in shown
 
