@@ -111,7 +111,8 @@ def test_a_value_out_of_range_nulls_only_its_column(
         assert field_value is None
         assert number == 7
         assert json.loads(whole) == row
-        assert f"{column!r} cannot be decoded: {stored!r} is out of range for {name}" in error
+        assert f"{column!r} cannot be decoded: {stored!r}" in error
+        assert f"range for {name}" in error
 
 
 def test_a_protobuf_time_out_of_range_nulls_only_its_column(

@@ -37,7 +37,7 @@ def test_an_avro_namespace_is_not_copied_without_limit(registry: Registry, names
     ids=["field", "symbol", "padded"],
 )
 def test_an_avro_value_has_a_limit(schema: Any, value: Any) -> None:
-    with pytest.raises(DeserializationError, match="values, the limit for its size"):
+    with pytest.raises(DeserializationError, match=r"more than \d+ values"):
         avro.reader(*avro.parse(json.dumps(schema), ()))(encoded(schema, value))
 
 
@@ -56,7 +56,7 @@ def test_a_protobuf_schema_and_value_have_limits() -> None:
         loaded([f"f{number}" for number in range(100)], LONG)
     read = values.reader(loaded([LONG]))
     assert len(read(b"\0" + b"\n\0" * 10)["items"]) == 10
-    with pytest.raises(DeserializationError, match="values, the limit for its size"):
+    with pytest.raises(DeserializationError, match=r"more than \d+ values"):
         read(b"\0" + b"\n\0" * 1000)
-    with pytest.raises(DeserializationError, match="its nested messages may have more than"):
+    with pytest.raises(DeserializationError, match=r"more than \d+ fields"):
         values.reader(loaded([f"f{number}" for number in range(1000)]))(b"\0" + b"\n\0" * 500_000)

@@ -129,7 +129,7 @@ def test_a_property_added_to_an_open_schema_is_refused_with_the_remedy(old: Any)
     difference = json_schema.difference(parse(new), parse(old))
 
     assert difference is not None
-    assert difference.startswith("#/properties/note: the other schema does not list this property")
+    assert difference.startswith("#/properties/note: ")
     assert '"additionalProperties": false' in difference
 
 

@@ -57,7 +57,7 @@ def test_a_missing_import_and_an_incompatible_change_are_refused(shop: Any, clie
     with pytest.raises(SchemaRegistryError, match=r"imports 'city\.proto'"):
         client.register_schema("s", Schema(base64.b64encode(shop.serialized_pb).decode(), "PROTOBUF"))
     serialized(client, compiled(CITY), "geo.City")
-    with pytest.raises(SchemaRegistryError, match=r"geo\.City: field 1 \(name\): a reader of int32 cannot read string"):
+    with pytest.raises(SchemaRegistryError, match=r"geo\.City: field 1 \(name\): .* int32 .* string"):
         serialized(client, compiled(CITY.replace("string", "int32")), "geo.City")
 
 

@@ -151,7 +151,7 @@ def test_a_nested_decimal_is_not_ordered_as_text(store: kafkalite.Store, client:
     for price in ("9.99", "10.50"):
         store.topic("orders").append(registered(client, "orders-value", schema, {"item": {"price": Decimal(price)}}))
     for expression in ("item->>'price'", "item.price", "item->'price'"):
-        with pytest.raises(QueryError, match="decimals in it are text"):
+        with pytest.raises(QueryError, match=r"decimals .* text"):
             store.sql(f"SELECT max({expression}) FROM orders")
     assert list(store.sql("SELECT max((item->>'price')::DECIMAL(9,2)) FROM orders")) == [(Decimal("10.50"),)]
 

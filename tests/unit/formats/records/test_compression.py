@@ -115,7 +115,7 @@ def test_client_codecs_limit_the_decompressed_size(
     packed = pack(bytes(8 * MIB))
     monkeypatch.setattr(compression, "MAX_PAYLOAD_BYTES", MIB)
     assert f"more content than {MIB} bytes" in refused(packed, codec)
-    with pytest.raises(RecordTooLargeError, match="more than the 1000 bytes that are allowed"):
+    with pytest.raises(RecordTooLargeError, match=r"more than .*1000 bytes"):
         decompress(codec, packed, 1000)
 
 

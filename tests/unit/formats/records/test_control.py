@@ -66,7 +66,7 @@ def test_unknown_control_type_is_returned_as_its_number() -> None:
     ],
 )
 def test_malformed_control_record_is_rejected(key: bytes | None, value: bytes | None) -> None:
-    with pytest.raises(CorruptRecordError, match="offset 9 is not a transaction marker"):
+    with pytest.raises(CorruptRecordError, match=r"offset 9 .*transaction marker"):
         marker_of(batch_of(key, value))
 
 

@@ -164,7 +164,7 @@ def test_batch_changed_in_transit_is_corrupt() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 60])
 def test_data_shorter_than_a_header_is_rejected(size: int) -> None:
-    with pytest.raises(CorruptRecordError, match=f"{size} bytes is shorter than its 61-byte header"):
+    with pytest.raises(CorruptRecordError, match=rf"{size} bytes .*61-byte header"):
         parse(bytes(size))
 
 

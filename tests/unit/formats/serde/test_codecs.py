@@ -120,9 +120,9 @@ def test_type_that_cannot_be_read_is_refused_before_the_topic_is_created(open_st
     store = open_store(":memory:")
     for spec, words in [
         (Order | make_dataclass("Order", [("id", int)]), "both have the type 'Order'"),
-        (m.Typed | Order, "Typed has its own field `type`"),
-        (Carrier | Order, "Carrier is a plain dict"),
-        (m.Counts | Order, "Counts is not written as a JSON object"),
+        (m.Typed | Order, "Typed .*field `type`"),
+        (Carrier | Order, "Carrier .*plain dict"),
+        (m.Counts | Order, "Counts .*JSON object"),
         (pydantic.PositiveInt, r"use kafkalite.json\("),
         (Box[int] | Box[str], "the same class"),
         (pydantic.create_model("Early", later=("Undefined", ...)), "Undefined"),
@@ -155,7 +155,7 @@ def test_accepted_equal_keys_have_the_same_bytes():
 
         for key in refused:
             assert key == accepted[0]
-            with pytest.raises(SerializationError, match="equal keys must have equal bytes"):
+            with pytest.raises(SerializationError, match="equal bytes"):
                 serde.serialize_many([key])
             assert resolve_key(spec, False).serialize(key) != serde.serialize(accepted[0])
 

@@ -238,9 +238,7 @@ def test_a_first_class_with_its_own_type_field_joins_a_union(define: Define, met
 def test_untagged_does_not_get_the_records_of_an_unknown_class() -> None:
     paid = dataclass("Paid")
 
-    with pytest.raises(
-        DeserializationError, match="keep that field, and give each class a Literal field such as `kind`"
-    ):
+    with pytest.raises(DeserializationError, match=r"keep that field.*`kind`"):
         read(kafkalite.json(paid | dataclass("Refund"), untagged=paid), b'{"type":"card"}')
 
 

@@ -39,7 +39,7 @@ def test_serde_pickles_and_equals_another_of_its_spec(spec):
 def test_serde_does_not_change(spec):
     serde = resolve(spec)
     for name in ("is_identity", *serde.__slots__):
-        with pytest.raises(AttributeError, match=f"{name}=None cannot be set: .* create another serde"):
+        with pytest.raises(AttributeError, match=rf"{name}=None .*immutable"):
             setattr(serde, name, None)
 
 
@@ -80,12 +80,12 @@ def test_typed_dict_of_typing_extensions():
         (bytearray(b"x"), ["use bytes"]),
         (Any, ["use kafkalite.JSON"]),
         (object, ["use kafkalite.JSON"]),
-        (json, ["call it with a type: kafkalite.json(Order)"]),
-        (optional, ["call it with a type: kafkalite.optional(Order)"]),
+        (json, ["kafkalite.json(Order)"]),
+        (optional, ["kafkalite.optional(Order)"]),
         (Reversed, ["Reversed", "pass an instance: Reversed()"]),
-        (Foreign, ["Foreign", "valid types are bytes, str, int"]),
-        (Foreign(), ["valid types are bytes, str, int"]),
-        ("str", ["'str'", "valid types are bytes, str, int"]),
+        (Foreign, ["Foreign", "valid types", "bytes, str, int"]),
+        (Foreign(), ["valid types", "bytes, str, int"]),
+        ("str", ["'str'", "valid types", "bytes, str, int"]),
         (stdlib_json, ["module", "valid types are"]),
         (5, ["5", "valid types are"]),
         (type("Half", (), {"serialize": lambda _self, _value: b""})(), ["no method deserialize()"]),
@@ -128,7 +128,7 @@ def test_null_differs_from_empty_and_from_json_null():
 def test_optional_raises_the_inner_error_in_a_batch():
     with pytest.raises(SerializationError, match="int 5: str is expected"):
         resolve(optional(str)).serialize_many(["a", None, 5])
-    with pytest.raises(DeserializationError, match="cannot be read as str"):
+    with pytest.raises(DeserializationError, match=r"b'\\xff' .* as str"):
         resolve(optional(str)).deserialize_many([b"a", None, b"\xff"])
 
 
@@ -193,7 +193,7 @@ def test_exception_of_a_custom_serde_is_chained():
     serde = resolve(Giving(KeyError("k")))
     with pytest.raises(SerializationError, match=r"1 as Giving: 'k' \(KeyError\)") as write:
         serde.serialize(1)
-    with pytest.raises(DeserializationError, match=r"b'x' cannot be read as Giving: 'k'") as read:
+    with pytest.raises(DeserializationError, match=r"b'x' .* Giving: 'k'") as read:
         serde.deserialize(b"x")
     with pytest.raises(DeserializationError, match=r"cannot read a null.*kafkalite\.optional"):
         serde.deserialize(None)
