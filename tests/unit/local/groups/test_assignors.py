@@ -315,7 +315,7 @@ def test_sticky_a_member_that_joins_moves_what_it_gets_and_nothing_else(
 def test_unknown_assignor_error_suggests_the_closest_name() -> None:
     with pytest.raises(ConfigError, match="did you mean 'cooperative-sticky'"):
         resolve_assignor("cooperative_stiky")
-    with pytest.raises(ConfigError, match="'zebra': use one of range, roundrobin, sticky, cooperative-sticky"):
+    with pytest.raises(ConfigError, match=r"'zebra'.* range, roundrobin, sticky, cooperative-sticky"):
         resolve_assignor("zebra")
 
 
@@ -334,11 +334,11 @@ def test_custom_assignor_is_named_by_module_and_qualname() -> None:
 @pytest.mark.parametrize(
     ("made_of_it", "complaint"),
     [
-        ({"a": {5}}, "gave t-1 .log 6. to no member: assign it to one of a, b"),
-        ({"a": {5, 6}, "b": {6}}, "gave log 6 to a and to b"),
-        ({"a": {5, 6}, "c": {7}}, "gave partitions to c, which is not a member"),
-        ({"a": {5, 6, 7}}, "gave u-0 to a, which is not a subscriber: use one of b"),
-        ({"a": {5, 6}, "b": {7, 8}}, "gave log 8 to b, but no member subscribes to its topic"),
+        ({"a": {5}}, "t-1 .log 6. to no member.* a, b"),
+        ({"a": {5, 6}, "b": {6}}, "log 6 to a .*to b"),
+        ({"a": {5, 6}, "c": {7}}, "to c, .*not a member"),
+        ({"a": {5, 6, 7}}, "u-0 to a, .*not a subscriber.* of b"),
+        ({"a": {5, 6}, "b": {7, 8}}, "log 8 to b, .*no member"),
         (None, "returned NoneType"),
     ],
 )

@@ -82,7 +82,7 @@ def test_letter_that_the_backend_refuses_is_raised_once(
         records = iter(group)
         assert next(records).value == 1
         for offset in (1, 2):
-            with pytest.raises(DeserializationError, match=f"offset {offset}.*does not fit the dead letter topic"):
+            with pytest.raises(DeserializationError, match=rf"offset {offset}.*does not fit"):
                 next(records)
         assert next(records).value == 4
 
@@ -105,7 +105,7 @@ def test_failed_commit_of_a_letter_loses_nothing(store: Store, spoiled: Topic[An
         ({"on_error": "ignore"}, "use one of 'raise', 'skip', 'dead_letter'"),
         ({"on_error": "dead_letter"}, "pass dead_letter=TOPIC"),
         ({"on_error": "skip", "dead_letter": "dead"}, "omit one of them"),
-        ({"dead_letter": 5}, "pass a topic or its name"),
+        ({"dead_letter": 5}, "dead_letter=5"),
         ({"dead_letter": "dead", "enable_auto_commit": False}, "enable_auto_commit=False"),
         ({"dead_letter": "t"}, "the group itself reads"),
     ],

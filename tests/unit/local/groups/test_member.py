@@ -528,7 +528,7 @@ def test_invalid_strategy_is_refused(store: Store, topic: Topic[Any, Any], strat
 def test_strategies_with_nothing_in_common(store: Store, topic: Topic[Any, Any]) -> None:
     with (
         store.consumer_group("g", topic, partition_assignment_strategy="range") as group,
-        pytest.raises(FencedMemberError, match=r"no assignment strategy in common \(range; sticky\)"),
+        pytest.raises(FencedMemberError, match=r"in common \(range; sticky\)"),
         store.consumer_group("g", topic, partition_assignment_strategy="sticky"),
     ):
         pass

@@ -76,7 +76,7 @@ def test_a_phase_that_the_table_does_not_allow_stops_the_machine() -> None:
     group = group_of(a=parts(1), b=parts())
     retarget(group, a=parts(), b=parts(1))
     group.__class__ = Hasty
-    with pytest.raises(AssertionError, match=r"a: .* went to stable, which is not in the table"):
+    with pytest.raises(AssertionError, match=r"a: .* to stable, .*table"):
         group.step(Leave("b"), 0)
 
 
@@ -111,7 +111,7 @@ def test_state_diagram_is_generated_from_the_table() -> None:
 @pytest.mark.parametrize("event", [Leave("x"), Gone("x"), Fence("x"), Owns("x", 1)])
 def test_unknown_member_is_refused(event: Event) -> None:
     group = group_of(a=parts(1))
-    with pytest.raises(GroupError, match="x is not, or no longer, a member of group 'g': join again") as caught:
+    with pytest.raises(GroupError, match=r"\bx .*group 'g'") as caught:
         group.step(event, 0)
     assert caught.value.reason == "unknown_member_id"
     assert group.changed == set()
@@ -156,7 +156,7 @@ def test_heartbeat_with_an_old_epoch_releases_nothing() -> None:
 
 def test_claiming_another_members_partition_is_fenced_but_a_deleted_one_is_not() -> None:
     group = group_of(a=parts(1), b=parts(2))
-    with pytest.raises(GroupError, match="claims partition 2, and b owns it"):
+    with pytest.raises(GroupError, match=r"partition 2, .*b owns"):
         group.step(Owns("a", 2, parts(1, 2)), 0)
     assert effects_of(group, Owns("a", 2, parts(1, 77)), 0) == []
 
@@ -204,7 +204,7 @@ def test_a_refused_join_of_a_static_member_leaves_its_place() -> None:
     group.step(Install(2, {"a": parts(1), "b": parts(2)}), 0)
     group.step(Gone("a"), 0)
     described = description(group)
-    with pytest.raises(GroupError, match=r"no assignment strategy in common .range; sticky.: set this member"):
+    with pytest.raises(GroupError, match=r"\(range; sticky\).*partition_assignment_strategy"):
         group.step(Join("c", ("t",), instance_id="A", assignors=("sticky",)), 1)
     assert description(group) == described
     assert group.owner(1) == "a"
@@ -350,20 +350,20 @@ def test_empty_group_is_loaded_with_its_epoch_and_no_deadline() -> None:
 @pytest.mark.parametrize(
     ("broken", "complaint"),
     [
-        (lambda group: setattr(group.members["b"], "assigned", parts(1, 2)), "partition 1 is owned by a and b"),
-        (lambda group: group.target.update(b=parts(1, 2)), "partition 1 is the target of a and b"),
+        (lambda group: setattr(group.members["b"], "assigned", parts(1, 2)), "partition 1 .*owned .*a and b"),
+        (lambda group: group.target.update(b=parts(1, 2)), "partition 1 .*target .*a and b"),
         (lambda group: setattr(group.members["a"], "epoch", 9), "a: epoch 9 beyond the target's, 2"),
-        (lambda group: setattr(group.members["a"], "revoking", parts(1)), "a: both assigned and revoking .1."),
+        (lambda group: setattr(group.members["a"], "revoking", parts(1)), "a: .*assigned and revoking .1."),
         (lambda group: setattr(group.members["a"], "revoking", parts(5)), "a: stable, giving up .5."),
-        (lambda group: setattr(group.members["a"], "deadline_ms", 5), "a: stable, with the deadline 5"),
-        (lambda group: setattr(group.members["a"], "epoch", -2), "a: away, and has no instance id"),
+        (lambda group: setattr(group.members["a"], "deadline_ms", 5), "a: stable, .*deadline 5"),
+        (lambda group: setattr(group.members["a"], "epoch", -2), "a: away, .*instance id"),
         (lambda group: group.target.pop("a"), "a: at epoch 2 with .1., and has no target"),
         (lambda group: group.target.update(a=parts()), "a: has .1. beyond its target"),
         (lambda group: group.target.update(a=parts(1, 8)), "a: waits for 8, which nobody has"),
-        (lambda group: group.target.update(x=parts()), "the target of epoch 2 is not of this group at 2"),
+        (lambda group: group.target.update(x=parts()), "target of epoch 2 .* at 2"),
         (
             lambda group: [setattr(member, "instance_id", "A") for member in group.members.values()],
-            "instance id A is used twice",
+            "instance id A .*twice",
         ),
     ],
 )

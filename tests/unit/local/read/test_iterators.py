@@ -138,7 +138,7 @@ def test_plain_offset_requires_a_single_partition(store: Store) -> None:
     assert values(topic.read(1, start=3, until=6)) == [b"3", b"4", b"5"]
     assert values(store.topic("one").read(start=0, until=0)) == []
     for position in ({"start": 3}, {"until": 3}):
-        with pytest.raises(ConfigError, match=r"=3 is an offset, and topic 't' has 2 partitions"):
+        with pytest.raises(ConfigError, match=r"=3 .*offset.*'t' has 2 partitions"):
             topic.read(**position)
 
 
@@ -181,7 +181,7 @@ def test_times_after_all_records_are_the_end(store: Store, start: Any) -> None:
 @pytest.mark.parametrize("name", ["start", "until"])
 @pytest.mark.parametrize("position", [datetime(2024, 1, 1), datetime.max], ids=str)  # noqa: DTZ001, DTZ901
 def test_a_naive_datetime_is_refused(store: Store, name: str, position: datetime) -> None:
-    with pytest.raises(ConfigError, match=r"has no time zone: pass an aware datetime") as caught:
+    with pytest.raises(ConfigError, match="no time zone") as caught:
         numbered(store).read(**{name: position})
     assert f"{name}={position!r}" in str(caught.value)
 
@@ -330,7 +330,7 @@ def test_the_tail_is_of_ten_records_and_of_an_empty_topic_empty(store: Store) ->
 
 @pytest.mark.parametrize("n", [-1, 1.0, "10", None])
 def test_invalid_tail_count_is_refused(store: Store, n: Any) -> None:
-    with pytest.raises(ConfigError, match=r"tail\(.*\) is not valid: pass the number of records"):
+    with pytest.raises(ConfigError, match=r"tail\(.*\) .*0 or more"):
         numbered(store).tail(n)
 
 

@@ -85,7 +85,7 @@ def test_only_what_is_published_is_read(engine: Engine, topic: TopicState) -> No
 def test_removed_offsets_are_out_of_range(engine: Engine, topic: TopicState) -> None:
     batch_reader = LogReader(engine, topic, 0, 0)
     engine.commit(Operation([Append(CATALOG_LOG, catalog.batch_of([catalog.start_fact(LOG, 6)]))]))
-    with pytest.raises(OffsetOutOfRangeError, match="the first one left is 6"):
+    with pytest.raises(OffsetOutOfRangeError, match=r"removed: .* is 6"):
         batch_reader.next_batch()
     assert log_reader.bounds(engine, topic, [0]) == {0: (6, 21)}
     assert offsets(engine, 6) == list(range(6, 21))

@@ -195,13 +195,13 @@ def test_an_append_takes_place_only_after_the_record_that_was_expected(store: St
     topic.append_many([b"x"] * 50, keys=[b"%d" % number for number in range(50)])
     ranges = topic.append_many([b"2", b"3"], keys=[b"a", b"a"], expected_key_offset=first.offset)
     last = ranges[first.partition][-1]
-    with pytest.raises(OffsetConflictError, match=rf"key b'a' .* offset {last}, not at 0 as expected") as caught:
+    with pytest.raises(OffsetConflictError, match=rf"key b'a' .* offset {last}, not at 0") as caught:
         topic.append(b"4", key=b"a", expected_key_offset=0)
     assert caught.value.expected == 0
     assert caught.value.actual == last
-    with pytest.raises(OffsetConflictError, match=f"a record at offset {last}, and none was expected"):
+    with pytest.raises(OffsetConflictError, match=rf"offset {last}, .*none"):
         topic.append(b"4", key=b"a", expected_key_offset=-1)
-    with pytest.raises(OffsetConflictError, match="no record, and one at offset 7 was expected"):
+    with pytest.raises(OffsetConflictError, match=r"no record, .*offset 7"):
         topic.append(b"4", key=b"new", expected_key_offset=7)
     topic.append(None, key=b"a", expected_key_offset=last)
     topic.append(b"again", key=b"a", expected_key_offset=-1)

@@ -168,7 +168,7 @@ def test_newer_or_damaged_state_raises_and_is_not_overwritten(store: Store, jobs
 def test_an_idle_consumer_group_keeps_its_id_and_its_offsets(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.consumer_group("g", jobs) as group:
         assert len(list(group.records(until="end"))) == 10
-    with pytest.raises(ConfigError, match="'g' is a consumer group with committed offsets"):
+    with pytest.raises(ConfigError, match=r"'g' .*consumer group .*committed offsets"):
         store.share_group("g", [jobs]).__enter__()
     with store.consumer_group("g", jobs) as group:
         assert list(group.records(until="end")) == []

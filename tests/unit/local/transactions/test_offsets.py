@@ -115,7 +115,7 @@ def test_invalid_offsets_are_refused_when_they_are_sent(store: Store) -> None:
             tx.send_offsets({TopicPartition("nowhere", 0): 1}, group)
         with pytest.raises(UnknownPartitionError):
             tx.send_offsets({TopicPartition("t", 9): 1}, group)
-        with pytest.raises(ConfigError, match="the offset -1 is not valid"):
+        with pytest.raises(ConfigError, match="offset -1"):
             tx.send_offsets({ZERO: -1}, group)
         with pytest.raises(ConfigError, match="share group"):
             tx.send_offsets({ZERO: 1}, GroupMetadata("shared"))

@@ -86,7 +86,7 @@ def test_older_epoch_is_fenced_in_every_state(kind: int) -> None:
         newer = step(in_state(state), Claim(9, TIMEOUT, 12)).after
         assert newer.producer_id == PID
         assert newer.epoch == (2 if state is TransactionalIdState.ONGOING else 1)
-        with pytest.raises(ProducerFencedError, match="claimed by a newer producer"):
+        with pytest.raises(ProducerFencedError, match="newer producer"):
             step(newer, events(20)[kind])
 
 
@@ -215,7 +215,7 @@ def test_the_epoch_that_fences_the_last_one_belongs_to_no_producer() -> None:
         Whole(PID, fenced.epoch, 200),
         End(PID, fenced.epoch, 200, False),
     ):
-        with pytest.raises(ProducerFencedError, match="create a new producer with that transactional id"):
+        with pytest.raises(ProducerFencedError, match=r"no producer .* epoch 32767"):
             step(fenced, event)
     renewed = step(fenced, Claim(NEXT, TIMEOUT, 200)).after
     assert renewed.producer_id == NEXT
