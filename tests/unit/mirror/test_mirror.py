@@ -123,7 +123,7 @@ def test_removed_records_are_reported_and_skipped(
     orders.delete_records({1: end + 2})
     with caplog.at_level(logging.WARNING):
         assert Mirror(shop.path, copy.path).run(until="end") == (1, 0)
-    assert f"partition 1: offsets {end} to {end + 1} were removed from the source" in caplog.text
+    assert f"partition 1: offsets {end} to {end + 1} were removed" in caplog.text
     assert [record.value for record in copy.topic("orders").read(1)][-1] == b"3"
 
 

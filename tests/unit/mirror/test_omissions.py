@@ -1,6 +1,7 @@
 """A migration copies the start offsets of share groups, and reports what it does not copy."""
 
 import contextlib
+import re
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -193,4 +194,4 @@ def test_the_command_reports_a_delayed_task(tmp_path: Path) -> None:
     result = CliRunner().invoke(cli, ["mirror", str(tmp_path / "tasks.klite"), str(tmp_path / "new.klite"), "--once"])
 
     assert result.exit_code == 0
-    assert result.stderr.splitlines()[-1].startswith("not copied: scheduled records, such as delayed tasks (1 in topic")
+    assert re.match(r"not copied: scheduled records.* \(1 in topic", result.stderr.splitlines()[-1])

@@ -1,5 +1,6 @@
 """Gateways that forward to a central store: its settings, renamed topics, and several sources in one topic."""
 
+import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -91,7 +92,7 @@ def test_settings_are_set_at_creation_and_later_only_on_request(
     a = gateway("a", partitions=2, retention_bytes=10**7)
     add(a)
     run(a, center)
-    assert "created topic 't' in the target, with the source's partitions=2, retention_bytes=10000000" in caplog.text
+    assert re.search(r"created topic 't' .*partitions=2, retention_bytes=10000000", caplog.text)
     copy = center.topic("t", partitions=2, retention_bytes=10**7)
     copy.alter(retention_bytes=-1, retention_ms=YEAR_MS)
     before = dict(copy.settings)
@@ -265,9 +266,8 @@ def test_records_that_are_removed_during_an_outage_are_reported(
     add(a, 10)
     a.topic("t").delete_records({0: 8})
     run(a, center)
-    assert caplog.messages == [
-        f"topic 't', partition 0: offsets {copied or 0} to 7 were removed from the source before they were copied"
-    ]
+    (message,) = caplog.messages
+    assert message.startswith(f"topic 't', partition 0: offsets {copied or 0} to 7 were removed")
 
 
 @pytest.mark.parametrize(

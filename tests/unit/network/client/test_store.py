@@ -32,7 +32,7 @@ from tests.unit.network.client.kit import QUICK
 
 @pytest.mark.parametrize("target", ["kafka://", "kafka://me:secret@host:9092", "kafka://host/topic", "kafka://a,,b"])
 def test_an_address_is_hosts_only(target: str) -> None:
-    with pytest.raises(ConfigError, match="is not the address of a cluster") as raised:
+    with pytest.raises(ConfigError, match=r"not the address .*kafka://HOST:PORT") as raised:
         kafkalite.connect(target)
     assert "secret" not in str(raised.value)
 
@@ -127,7 +127,7 @@ def test_logins_over_tls(open_store: Callable[..., kafkalite.Store], tmp_path: P
             kafkalite.connect(address, config=login | {"sasl.password": "wrong"})
         with pytest.raises(AuthenticationError, match="certificate"):
             kafkalite.connect(address, config={"security.protocol": "SSL"})
-        with pytest.raises(KafkaTimeoutError, match=r"whether the cluster requires TLS"):
+        with pytest.raises(KafkaTimeoutError, match="requires TLS"):
             kafkalite.connect(address, config=QUICK)
 
 

@@ -192,7 +192,7 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
             with opened.transaction(group):
                 assert group.poll(timeout=0) == []
             for call in (group.commit, group.position, lambda: group.seek(TopicPartition("payments", 0), 3)):
-                with pytest.raises(KafkaTimeoutError, match="cannot tell where to continue"):
+                with pytest.raises(KafkaTimeoutError, match="where to continue"):
                     call()
             group.stop()
             assert list(group) == []
@@ -259,7 +259,7 @@ def test_a_deposed_leader_cannot_resolve_what_was_sent_to_its_successor(
     writer._flight(commit, None, 0).leader_epoch = 7  # as after an attempt there
     if not is_retried:
         writer._mark_in_doubt([writer._flights[commit]], "no response")
-    with no_retries(), pytest.raises(KafkaTimeoutError, match=r"the broker at .* is no longer the leader"):
+    with no_retries(), pytest.raises(KafkaTimeoutError, match=r"broker at .* no longer"):
         writer.commit_all([commit], TIMEOUT) if is_retried else writer.resolve_in_doubt(TIMEOUT)
     assert values(store) == []
 

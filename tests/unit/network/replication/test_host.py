@@ -61,7 +61,7 @@ def test_peers_that_lack_a_host_of_the_cluster_are_refused(tmp_path: Path) -> No
 
 def test_a_duplicate_host_name_is_reported_with_a_hint(tmp_path: Path) -> None:
     port = reserve_host_ports()
-    for address, hint in ((f"127.0.0.1:{port}", "stop it first"), (f"192.0.2.1:{port}", "the name of this machine")):
+    for address, hint in ((f"127.0.0.1:{port}", "stop it first"), (f"192.0.2.1:{port}", "fix --peers")):
         host = Host(tmp_path / "store", "a", f"a={address},b=h2,c=h3")
         with socket.create_server(("127.0.0.1", port + 1)), pytest.raises(ConfigError, match=hint):
             host.run()

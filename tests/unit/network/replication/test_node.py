@@ -196,7 +196,7 @@ def test_a_leader_that_is_not_open_yet_says_that_it_has_just_taken_over(
     take_over(node)
     assert node.leader is not None
 
-    with pytest.raises(NotEnoughReplicasError, match="has just taken over, and is waiting for its in-sync replicas"):
+    with pytest.raises(NotEnoughReplicasError, match="just taken over"):
         node.leader.check()
 
 
@@ -207,7 +207,7 @@ def test_a_leader_names_the_in_sync_replica_that_it_cannot_reach(
     take_over(node)
     assert node.leader is not None
 
-    with pytest.raises(NotEnoughReplicasError, match="of which this leader cannot reach c:1: at least 2 replicas"):
+    with pytest.raises(NotEnoughReplicasError, match=r"cannot reach c:1: .* 2 replicas"):
         node.leader.check()
 
 

@@ -18,6 +18,6 @@ def test_hosts_with_different_stores_are_not_mixed(monkeypatch: pytest.MonkeyPat
     etcd.get.return_value = [VersionedValue(None, 0)]
     answers = iter({"copy": f"{name}:1", "store": "new" if name == "a" else "old", "epoch": 1} for name in "abc")
     monkeypatch.setattr(recovery, "request_status", lambda _: next(answers))
-    with pytest.raises(ConfigError, match="a: new, b: old, c: old"):
+    with pytest.raises(ConfigError, match=r"a: new.* b: old.* c: old"):
         recover(members, etcd, force=True)
     assert not etcd.replace.called

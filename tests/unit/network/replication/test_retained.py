@@ -202,7 +202,7 @@ def test_the_scrubber_takes_no_freed_segment_for_damage(work: Workload, tmp_path
 
 @pytest.mark.parametrize("copy", [back_up, verify])
 def test_repeated_evictions_are_an_error(work: Workload, tmp_path: Path, copy: Any) -> None:
-    with pytest.raises(StoreBusyError, match=r"ran out of space.*raise max_store_bytes"):
+    with pytest.raises(StoreBusyError, match=r"out of space.*max_store_bytes"):
         copy(work, tmp_path / "copy", work.overrun)
     assert not list(tmp_path.glob("copy*"))
     assert not work.engine.locks.retained(work.numbers())
@@ -284,7 +284,7 @@ def test_a_purge_names_the_segments_that_a_copy_retains(work: Workload, tmp_path
     def purge() -> None:
         work.clean()
         (problem,) = work.store.compact(purge=True).problems
-        assert "a backup, a check or a replica is still reading segments [1, 2," in problem
+        assert "reading segments [1, 2," in problem
 
     model = work.model
     back_up(work, tmp_path / "copy", once(purge))

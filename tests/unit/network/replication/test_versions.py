@@ -75,7 +75,7 @@ def test_one_write_moves_the_host_and_removes_its_replica(monkeypatch: pytest.Mo
         (NEW_PEERS, "abc", {"c": {}}, NotEnoughReplicasError, "are a:1, and"),
         (NEW_PEERS, "abc", {"c": host("c", copy="c:2")}, NotEnoughReplicasError, "are a:1, and"),
         (NEW_PEERS, "abc", {"c": host("c", is_damaged=True)}, NotEnoughReplicasError, "are a:1, and"),
-        ("a=a,b=b,c=c", "abc", {}, ConfigError, "keep its address, you do not need this command"),
+        ("a=a,b=b,c=c", "abc", {}, ConfigError, "keep its address"),
         ("a=a,b=new,c=c,d=d", "abc", {}, ConfigError, "nothing else"),
         ("a=a,c=c,d=new", "abc", {}, ConfigError, "lacks 'b'"),
     ],

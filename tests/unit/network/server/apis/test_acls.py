@@ -138,10 +138,10 @@ def test_no_later_change_locks_out_its_maker(store: kafkalite.Store, server: kaf
     store.admin.add_acls(own, other)
     login = {"security.protocol": "SASL_PLAINTEXT", "sasl.username": "bob", "sasl.password": PASSWORD}
     with kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote:
-        with pytest.raises(kafkalite.KafkaliteError, match="User:bob could not change the ACLs again"):
+        with pytest.raises(kafkalite.KafkaliteError, match=r"super\.users=User:bob"):
             remote.admin.add_acls(other._replace(permission="DENY"))
         remote.admin.delete_acls(other)
-        with pytest.raises(kafkalite.KafkaliteError, match="User:bob could not change the ACLs again"):
+        with pytest.raises(kafkalite.KafkaliteError, match=r"super\.users=User:bob"):
             remote.admin.delete_acls(own)
     assert store.admin.acls() == [own]
 

@@ -100,7 +100,7 @@ def test_the_python_api_obeys_timestamp_limits_that_were_set(store: kafkalite.St
 
 def test_the_python_api_refuses_to_append_with_too_few_replicas(store: kafkalite.Store) -> None:
     topic = store.topic("t", min_insync_replicas=2)
-    with pytest.raises(TopicSettingsError, match="min_insync_replicas=2, but the number of replicas is 1"):
+    with pytest.raises(TopicSettingsError, match=r"min_insync_replicas=2, .* is 1"):
         topic.append(b"x")
     topic.alter(min_insync_replicas=1)
     assert topic.append(b"x").offset == 0

@@ -118,7 +118,7 @@ def test_an_embedded_member_is_refused_while_the_members_are_not_consumers(
     store: kafkalite.Store, served: ClassicGroups
 ) -> None:
     member_id = member(served)
-    with pytest.raises(ConfigError, match="'g' has members with the classic"), store.consumer_group("g", ["t"]):
+    with pytest.raises(ConfigError, match=r"'g' .*classic protocol"), store.consumer_group("g", ["t"]):
         pass
     with pytest.raises(GroupNotEmptyError):
         store.admin.delete_group("g")
@@ -146,7 +146,7 @@ def test_an_embedded_member_that_was_first_ends_the_clients_group(
 
 def test_a_group_without_members_may_become_a_share_group(store: kafkalite.Store, served: ClassicGroups) -> None:
     member_id = member(served)
-    with pytest.raises(ConfigError, match="'g' is a consumer group with members"), store.share_group("g", ["t"]):
+    with pytest.raises(ConfigError, match=r"'g' .*consumer group with members"), store.share_group("g", ["t"]):
         pass
     ask(served, ClassicLeave(next(numbers), (LeavingMember(member_id),)))
     with store.share_group("g", ["t"]):

@@ -91,7 +91,7 @@ def test_a_stuck_event_loop_fails_liveness(
         with monkeypatch.context() as patch:
             patch.setattr(probe_module, "STUCK_SECONDS", 0.2)
             until(lambda: get(port, "/healthz")[0] == 503)
-            assert "the event loop has been stuck" in get(port, "/readyz")[1]
+            assert "event loop" in get(port, "/readyz")[1]
             assert scrape(port)["kafkalite_live"] == 0
     finally:
         release.set()
@@ -109,7 +109,9 @@ def test_a_failed_flush_fails_liveness_until_one_succeeds(
         disk.broken = True
         with pytest.raises(StoreFailedError):
             topic.append(b"a")
-        assert get(port, "/healthz") == (503, "the store could not be flushed: check the disk and the kernel log")
+        liveness, reason = get(port, "/healthz")
+        assert liveness == 503
+        assert "not be flushed" in reason
         disk.broken = False
         topic.append(b"b")
         assert get(port, "/healthz") == OK

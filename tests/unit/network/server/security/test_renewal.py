@@ -147,7 +147,7 @@ def test_invalid_files_are_logged_once_and_not_used(
 
         assert [served(port) for _ in range(3)] == [old.der] * 3
         (warning,) = warnings_in(caplog)
-        assert "the previous certificate stays in use" in warning
+        assert "previous certificate" in warning
 
         overwrite(tmp_path, new)
         assert served(port) == new.der

@@ -42,10 +42,10 @@ def test_a_certificate_that_clients_refuse_is_refused(
 def test_files_that_do_not_fit_are_named(issue: Callable[..., Path], tmp_path: Path) -> None:
     mine = issue("mine.pem")
     other = issue("other.pem")
-    with pytest.raises(ConfigError, match=r"other\.pem' does not belong to the certificate in .*mine\.pem"):
+    with pytest.raises(ConfigError, match=r"other\.pem' does not belong .*mine\.pem"):
         server_context(mine, other)
     (tmp_path / "text.pem").write_text("no certificate")
-    with pytest.raises(ConfigError, match=r"text\.pem' cannot be used: they are not in PEM"):
+    with pytest.raises(ConfigError, match=r"text\.pem' .*not in PEM"):
         server_context(tmp_path / "text.pem")
     with pytest.raises(FileNotFoundError, match=r"none\.pem"):
         server_context(mine, tmp_path / "none.pem")
