@@ -121,8 +121,8 @@ def test_a_timestamp_column_has_times_numbers_or_text(store: kafkalite.Store, co
 @pytest.mark.parametrize(
     ("table", "arguments", "error", "text"),
     [
-        ([{"a": 1}], {}, SerializationError, "cannot read the list as a table"),
-        (pa.table({"a": [1]}), {"key": "b"}, ConfigError, "key='b' is not a column: pass one of a"),
+        ([{"a": 1}], {}, SerializationError, "the list .* table"),
+        (pa.table({"a": [1]}), {"key": "b"}, ConfigError, "key='b' .*one of a"),
         (pa.table([[1], [2]], names=["a", "a"]), {}, ConfigError, "2 columns named 'a'"),
         (pa.table({"a": [1.0, 2.0, math.inf]}), {}, SerializationError, "infinity"),
         (pa.table({"a": pa.array([0, 0, 1], pa.timestamp("ns"))}), {}, SerializationError, "'a'.*microseconds"),
@@ -145,7 +145,7 @@ def test_an_invalid_table_stores_nothing(
 
 def test_an_error_in_a_stream_says_what_was_stored(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "COMMIT_ROWS", 2)
-    with pytest.raises(SerializationError, match="The first 4 rows of the table are in 't'"):
+    with pytest.raises(SerializationError, match=r"first 4 rows .* 't'"):
         store.topic("t").append_table(pa.table({"a": [1, 2, 3, 4, math.inf]}).to_reader())
     assert values(store) == [{"a": 1}, {"a": 2}, {"a": 3}, {"a": 4}]
 
@@ -156,7 +156,7 @@ def test_an_interrupted_commit_may_be_stored(store: kafkalite.Store, monkeypatch
 
     topic = store.topic("t")
     monkeypatch.setattr(topic, "_append_many_outcome", interrupt)
-    with pytest.raises(KeyboardInterrupt, match=r"The first 0 rows .* and the next 2 may be too"):
+    with pytest.raises(KeyboardInterrupt, match=r"first 0 rows .* next 2 may"):
         topic.append_table(pa.table({"a": [1, 2]}))
     assert len(values(store)) == 2
 

@@ -229,7 +229,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT max(n, 2) FROM orders", "max(n, 2)"),
         ("SELECT n FROM orders GROUP BY ROLLUP (n)", "GROUP BY"),
         ("SELECT * FROM orders GROUP BY ALL", "SELECT *"),
-        ("SELECT a.n FROM stock a JOIN stock b ON a.n = b.n", "a join of two tables"),
+        ("SELECT a.n FROM stock a JOIN stock b ON a.n = b.n", "two tables"),
         ("SELECT a.n FROM orders a JOIN orders b WITHIN 1 HOUR ON a.n = b.n", "Flink"),
         ("SELECT max(n) FROM stock", "max(n)"),
         ("SELECT unnest([n, n]) FROM stock", "unnest"),

@@ -360,7 +360,7 @@ def test_a_subquery_finds_a_field_that_the_sample_missed(store: kafkalite.Store)
 def test_json_is_not_used_as_a_struct_or_a_list(store: kafkalite.Store) -> None:
     store.topic("t", value=kafkalite.JSON).append_many([{"o": {"p": p, "s": "abc"}, "l": [p, 0]} for p in (9, 10)])
     for item in ("max(o.p)", "count(t.o.p)", "o.p IS NULL", "o.s LIKE 'a%'", "max(o['p'])", "len(l)", "l[1]"):
-        with pytest.raises(QueryError, match="is JSON, so it does not behave like a struct or a list"):
+        with pytest.raises(QueryError, match=r"is JSON.*json_array_length"):
             store.sql(f"SELECT {item} FROM t")
     query = "SELECT max(o.p::INT), max((l->>0)::INT), max(json_array_length(l)), count(o), max(o.s->>'$') FROM t"
     assert list(store.sql(query)) == [(10, 10, 2, 2, "abc")]

@@ -33,7 +33,7 @@ def test_a_result_shows_its_first_rows_and_keeps_them(store: kafkalite.Store) ->
     assert shown(result)[0] == lines
     assert len(result.arrow()) == 2500
     assert [row["n"] for row in (*first, *result)] == list(range(2500))
-    assert "iteration has consumed the result" in repr(result)
+    assert "consumed" in repr(result)
 
 
 def test_showing_a_result_neither_waits_nor_raises(store: kafkalite.Store) -> None:

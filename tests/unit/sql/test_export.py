@@ -65,7 +65,7 @@ def test_a_failed_export_leaves_the_existing_file(store: kafkalite.Store, tmp_pa
         ("to_parquet", "SELECT n FROM orders EMIT CHANGES", "does not end"),
         ("to_parquet", "SELECT [INTERVAL 1 HOUR] AS waits", "'waits' has the type INTERVAL"),
         ("to_parquet", f"SELECT {2**128 - 1}::UHUGEINT AS large", "'large' has the type UHUGEINT"),
-        ("to_parquet", f"SELECT {10**38}::HUGEINT AS large", "'large' has an integer of more than 38 digits"),
+        ("to_parquet", f"SELECT {10**38}::HUGEINT AS large", "'large' .*38 digits"),
     ]
     for_each(cases)(check)()
 

@@ -125,7 +125,7 @@ def test_a_query_survives_the_loss_of_its_group_but_not_of_its_state(store: kafk
     with pytest.raises(OffsetOutOfRangeError, match="count records twice"):
         catch_up(store, TOTALS)
     store.delete_topic(f"_{group.group_id}")
-    with pytest.raises(QueryError, match="was deleted: DROP the query"):
+    with pytest.raises(QueryError, match=r"state .*was deleted"):
         catch_up(store, TOTALS)
 
 
@@ -209,9 +209,9 @@ def test_invalid_statements_are_refused(store: kafkalite.Store) -> None:
     with pytest.raises(UnsupportedError, match="LIMIT"):
         store.sql(f"{LARGE} LIMIT 3")
     for column in ("'x' AS _headers", "5 AS _timestamp"):
-        with pytest.raises(QueryError, match="becomes part of the record"):
+        with pytest.raises(QueryError, match=r"the record.*cast it"):
             store.sql(f"INSERT INTO x SELECT {column} FROM orders EMIT CHANGES")
-    with pytest.raises(QueryError, match="two columns have the name 'n'"):
+    with pytest.raises(QueryError, match=r"two columns .*'n'"):
         store.sql("INSERT INTO x SELECT amount AS n, _offset AS N FROM orders EMIT CHANGES")
     with pytest.raises(UnsupportedError, match="EMIT CHANGES"):
         store.sql("INSERT INTO large SELECT * FROM orders")

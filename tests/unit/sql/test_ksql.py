@@ -102,7 +102,7 @@ def test_the_clock_only_says_where_a_streaming_query_starts(store: kafkalite.Sto
         plain, *streaming = forms(select)
         list(store.sql(plain))
         for text in streaming:
-            with pytest.raises(UnsupportedError, match="the current time is read once, when the query starts"):
+            with pytest.raises(UnsupportedError, match=r"current time .*now\(\)"):
                 store.sql(text)
 
     rows = [

@@ -1,6 +1,7 @@
 """CREATE, DROP, SHOW QUERIES, `on_error`, and windows of persistent queries."""
 
 import contextlib
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -28,7 +29,7 @@ def test_replace_continues_at_the_same_offsets(store: kafkalite.Store) -> None:
     add(store, 1, 7)
     store.sql("CREATE STREAM large AS SELECT amount FROM orders WHERE amount > 5")
     run(store)
-    with pytest.raises(QueryError, match="already exists: use CREATE OR REPLACE"):
+    with pytest.raises(QueryError, match=r"exists: .*CREATE OR REPLACE"):
         store.sql("CREATE STREAM LARGE AS SELECT amount FROM orders")
     store.sql("CREATE STREAM IF NOT EXISTS large AS SELECT 0 AS amount FROM orders")
     add(store, 2, 8)
@@ -45,7 +46,7 @@ def test_replace_emits_the_groups_again_if_the_state_fits(store: kafkalite.Store
     store.sql(f"CREATE {TOTALS}")
     run(store)
     for change in (("sum(", "max("), ("GROUP", "WHERE amount > 1 GROUP"), ("BY item", "BY item, amount")):
-        with pytest.raises(QueryError, match="does not fit the new SQL"):
+        with pytest.raises(QueryError, match=r"state .*new SQL"):
             store.sql(f"CREATE OR REPLACE {TOTALS.replace(*change)}")
     store.sql(f"CREATE OR REPLACE {TOTALS.replace('sum(amount) AS total', 'avg(AMOUNT) AS mean')} HAVING count(*) > 1")
     assert run(store)["totals"]["read"] == 3
@@ -280,7 +281,7 @@ def test_a_record_from_the_far_future_closes_nothing(store: kafkalite.Store, cap
     store.sql(HOURLY)
     assert run(store)["hourly"]["late"] == 0
     assert counts(store) == [(0, 2)]
-    assert "topic 'clicks', partition 0, offset 1 is far in the future" in caplog.text
+    assert re.search(r"topic 'clicks', partition 0, offset 1 .*future", caplog.text)
 
 
 def test_the_columns_of_a_window(store: kafkalite.Store) -> None:

@@ -109,7 +109,7 @@ def test_a_query_sees_what_was_there_at_the_call(store: kafkalite.Store) -> None
         ("SELECT id::DATE FROM orders", QueryError, "DATE"),
         ("SELECT 1; SELECT 2", QueryError, "2 statements"),
         ("", QueryError, "0 statements"),
-        ("DELETE FROM orders", UnsupportedError, "DELETE is not supported: append a tombstone"),
+        ("DELETE FROM orders", UnsupportedError, "DELETE .*tombstone"),
         ("INSERT INTO copy SELECT * FROM orders", UnsupportedError, "ends in EMIT CHANGES"),
         ("SELECT * FROM read_text('/etc/passwd')", QueryError, "disabled"),
         ("SELECT * FROM '/etc/passwd'", QueryError, "does not exist"),
@@ -155,7 +155,7 @@ def test_an_error_names_the_topic_that_the_query_means(store: kafkalite.Store, t
 def test_a_missing_column_of_a_text_topic_points_to_the_value(store: kafkalite.Store, text: str) -> None:
     store.topic("logs", value=str).append('{"level": "info"}')
 
-    with pytest.raises(QueryError, match=r"'logs' have a type without fields.*select _value"):
+    with pytest.raises(QueryError, match=r"'logs' .*without fields.*select _value"):
         next(store.sql(text))
 
     assert list(store.sql("SELECT _value->>'level' FROM logs")) == [("info",)]

@@ -91,7 +91,7 @@ def test_a_statement_that_has_missed_a_tombstone_stops(
         assert catch_up(store, COPY)["read"] == len(later)
         return
     for _ in range(2):
-        with pytest.raises(OffsetOutOfRangeError, match="missed a tombstone: the key b'0'"):
+        with pytest.raises(OffsetOutOfRangeError, match=r"tombstone: .*key b'0'"):
             catch_up(store, COPY)
 
 
@@ -126,7 +126,7 @@ def test_a_table_refuses_a_key_in_two_partitions(store: kafkalite.Store) -> None
     catch_up(store, statement)
     assert next(store.sql("SELECT n FROM out")) == (8,)
     add(store, range(1), partition=(next(store.topic("t").read(key=b"0")).partition + 1) % 3)
-    with pytest.raises(QueryError, match="the table has two rows for it"):
+    with pytest.raises(QueryError, match="two rows"):
         catch_up(store, statement)
 
 
