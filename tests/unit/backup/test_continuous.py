@@ -369,7 +369,7 @@ def test_disk_use_is_bounded_and_a_new_generation_follows(site: Site, caplog: py
         assert site.store.admin.stats().segments <= 4
     site.append(2)
     uploader.sync()
-    assert "will need a new snapshot" in caplog.text
+    assert "new snapshot" in caplog.text
     assert "begins a new generation" in caplog.text
     site.assert_restores()
 

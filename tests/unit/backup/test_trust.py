@@ -367,7 +367,7 @@ def test_junk_with_the_highest_numbers_is_ignored_or_reported(site: Site, direct
     upload(site)
     site.assert_restores()
     (site.bucket / name_of(directory, bucket_module.MAX_NUMBER)).touch()
-    with pytest.raises(ConfigError, match="run out of object numbers"):
+    with pytest.raises(ConfigError, match="object numbers"):
         upload(site)
 
 

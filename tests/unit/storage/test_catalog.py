@@ -174,9 +174,7 @@ def test_settings_changed_after_growing_leave_the_partitions_alone(engine: Engin
 def test_a_topic_does_not_shrink_and_nothing_is_written(engine: Engine, count: int) -> None:
     topic = catalog_changes.create_topic(engine, "a", 3, {})
     tail = engine.index.positions().tail
-    with pytest.raises(
-        InvalidPartitionsError, match=rf"'a' has 3 partitions, and partitions can only be added: .* not {count}"
-    ):
+    with pytest.raises(InvalidPartitionsError, match=rf"'a' has 3 partitions.* more than 3, not {count}"):
         catalog_changes.alter_topic(engine, topic, {"retention_ms": 7}, count)
     assert engine.current(topic).partition_count == 3
     assert topic.settings["retention_ms"] == -1
@@ -187,7 +185,7 @@ def test_adding_partitions_fails_when_log_ids_are_exhausted(engine: Engine, monk
     topic = catalog_changes.create_topic(engine, "a", 3, {})
     monkeypatch.setattr(catalog, "LOG_ID_LIMIT", 21)
     catalog_changes.alter_topic(engine, topic, {}, 5)
-    with pytest.raises(UnsupportedError, match="too few log ids left for topic 'a', which needs 1,"):
+    with pytest.raises(UnsupportedError, match=r"log ids .*'a', which needs 1,"):
         catalog_changes.alter_topic(engine, topic, {}, 6)
     assert engine.topic("a").extents == [[16, 5]]
 

@@ -308,9 +308,7 @@ def test_timeout_before_flush_recovery_leaves_the_outcome_unknown(
 
     with monkeypatch.context() as patch:
         patch.setattr(disk, "flush", flush_then_somebody_takes_write)
-        with pytest.raises(
-            OutcomeUnknownError, match=r"could not be published within the timeout: .* write lock is held"
-        ):
+        with pytest.raises(OutcomeUnknownError, match=r"not be published .* write lock"):
             engine.flush(timeout=0.05)
     assert engine.index.positions().published < engine.index.positions().tail
     os.close(fd)

@@ -65,7 +65,7 @@ def test_repair_leaves_other_files_alone(tmp_path: Path) -> None:
     file = tmp_path / "service.log"
     for data in (LINE * 20_000, bytes(9000) + LINE, b"klfr\0\0\0\0" * 2000):
         file.write_bytes(data)
-        with pytest.raises(NotAStoreError, match="If this was one, all its records were overwritten"):
+        with pytest.raises(NotAStoreError, match="overwritten: restore a backup"):
             kafkalite.repair(file)
         assert list(tmp_path.iterdir()) == [file]
         assert file.read_bytes() == data

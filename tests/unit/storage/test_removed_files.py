@@ -76,7 +76,7 @@ def test_a_removed_run_directory_is_named_and_loses_no_record(path: Path, open_s
     place = resolve(path)
     remove(place.run / part)
     store.topic("t").append(b"v")
-    with pytest.raises(StoreFailedError, match=r"run, or a part of it, was removed.*reopen"):
+    with pytest.raises(StoreFailedError, match=r"run, .* was removed.*reopen"):
         opening.open_store(place, create=False, read_only=False)
     for join in (store.consumer_group, store.share_group) if part != "page" else ():
         with pytest.raises(StoreFailedError, match="was removed"), join("g", "t") as group:

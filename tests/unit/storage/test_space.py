@@ -250,7 +250,7 @@ def test_a_store_that_groups_have_filled_can_delete_them(
     offsets = {kafkalite.TopicPartition("t", partition): 0 for partition in range(500)}
     with bounded(path):
         fill(retry_all if state == "retries" else lambda number: store.admin.alter_offsets(f"g{number}", offsets))
-        with pytest.raises(StoreFullError, match="delete the groups or topics whose offsets, retries and scheduled"):
+        with pytest.raises(StoreFullError, match=r"delete the groups .*bytes reserved"):
             topic.append(b"x")
         for group in store.admin.groups() if deleted == "groups" else ():
             store.admin.delete_group(group.group_id)

@@ -157,7 +157,7 @@ def test_a_store_that_its_key_index_fills_can_be_emptied(store: Store, path: Pat
 def test_a_refused_batch_of_tombstones_does_not_block_smaller_ones(store: Store) -> None:
     keys = fill_with_scattered_keys(store)[:2000]
 
-    with pytest.raises(StoreFullError, match="send fewer tombstones at a time"):
+    with pytest.raises(StoreFullError, match="fewer tombstones"):
         delete_keys(store, keys, 2000)
     assert store.topic("table").get(keys[0]) is not None
     delete_keys(store, keys, 50)

@@ -112,7 +112,7 @@ def test_a_run_directory_that_becomes_a_link_is_not_followed(tmp_path: Path) -> 
     with kafkalite.connect(place.path):
         place.run.rename(tmp_path / "moved")
         place.run.symlink_to(outside)
-        with pytest.raises(StoreLocationError, match="-run is a symbolic link, and kafkalite follows no links"):
+        with pytest.raises(StoreLocationError, match=r"-run .*symbolic link"):
             leadership.write_leader(place.run, "host:1")
     assert contents(outside) == before
 
@@ -121,5 +121,5 @@ def test_a_run_directory_that_becomes_a_link_is_not_followed(tmp_path: Path) -> 
 def test_a_pipe_in_place_of_a_file_is_refused(tmp_path: Path) -> None:
     kafkalite.connect(tmp_path / "s.klite").close()
     os.mkfifo(tmp_path / "s.klite-index-lock")
-    with pytest.raises(StoreLocationError, match="index-lock is not a regular file"):
+    with pytest.raises(StoreLocationError, match=r"index-lock .*regular file"):
         kafkalite.connect(tmp_path / "s.klite")

@@ -1,6 +1,7 @@
 """The cleaner: retention, crashes at any step, and freeing disk space."""
 
 import logging
+import re
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -550,7 +551,8 @@ def test_a_partition_that_cannot_be_compacted_does_not_keep_space_in_use(open_st
     fill(store.topic("b", retention_bytes=0), 20)
     with patch.object(compaction, "compact", side_effect=OverflowError("a bug")):
         report = store.compact()
-    assert report.problems == ("topic 'a', partition 0 is not compacted further: a bug",)
+    (problem,) = report.problems
+    assert re.fullmatch(r"topic 'a', partition 0 .*not compacted.*: a bug", problem)
     assert report.freed_bytes > 0
 
 

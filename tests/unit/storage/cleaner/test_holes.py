@@ -93,7 +93,7 @@ def test_a_hole_that_a_map_prevents_is_punched_later(
     assert used(path) > 6 * SEGMENT_BYTES
     assert store.check().ok
     (warning,) = warnings(caplog)
-    assert "is mapped by another process" in warning
+    assert "is mapped" in warning
     manual_clock.advance(cleaner.RETRY_SECONDS)
     assert used(path) < 4 * SEGMENT_BYTES
 

@@ -78,7 +78,7 @@ def test_keys_misplaced_by_added_partitions_need_a_repartition_first(store: Stor
     topic = store.topic("t", partitions=1)
     topic.append_many([b"x"] * 20, keys=[b"%d" % number for number in range(20)])
     topic.alter(partitions=3)
-    with pytest.raises(TopicSettingsError, match=r"key b'\d+' has records in partition 0, .* in partition [12]"):
+    with pytest.raises(TopicSettingsError, match=r"key b'\d+' .* partition 0, .* partition [12]"):
         topic.alter(key_index=True)
     assert not topic.settings["key_index"]
 

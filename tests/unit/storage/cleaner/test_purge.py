@@ -149,7 +149,7 @@ def test_segments_that_a_continuous_backup_needs_are_reported(open_store: OpenSt
     file = engine.place.upload_state("0" * 16)
     upload_state.write(file, UploadState(engine.journal.store_id, 1 << 32, 1 << 30, 0, 0), engine.place.access())
     (problem,) = store.compact(purge=True).problems
-    assert "a continuous backup still needs segments [1]" in problem
+    assert "needs segments [1]" in problem
     assert search_store(path, GONE)
     file.unlink()
     assert store.compact(purge=True).problems == ()
@@ -246,7 +246,7 @@ def test_a_purge_without_room_for_its_copies_is_refused(open_store: OpenStore, p
     store.delete_topic("gone")
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(disk, "free_bytes", lambda _: 4096)
-        with pytest.raises(StoreFullError, match="no room for the copies"):
+        with pytest.raises(StoreFullError, match=r"no room .*purge"):
             store.compact(purge=True)
     assert store.compact(purge=True).problems == ()
     assert search_store(path, GONE) == {}

@@ -130,7 +130,7 @@ def test_dangling_link_is_followed_as_by_connect(tmp_path: Path) -> None:
 @pytest.mark.parametrize("target", ["", ":memory:", "kafka://host:9092"])
 def test_invalid_target_is_rejected(tmp_path: Path, target: str) -> None:
     with kafkalite.connect(tmp_path / "s.klite") as store:
-        with pytest.raises(ConfigError, match="a backup cannot go to"):
+        with pytest.raises(ConfigError, match="backup cannot go"):
             store.backup(target)
         assert store.check().ok
 

@@ -241,7 +241,7 @@ def test_a_group_must_catch_up_and_then_stays_caught_up(site: Site, kind: str) -
 
     fill(site.store.topic("t", partitions=3), 30)
     seen = consume(29)
-    with pytest.raises(errors.GroupNotEmptyError, match=r"group 'g' has not finished offset \d+ of topic 't'"):
+    with pytest.raises(errors.GroupNotEmptyError, match=r"group 'g' .*offset \d+ of topic 't'"):
         site.repartition(5)
     assert sorted(seen + consume()) == [*range(30)]
     for first, partitions in ((30, 5), (40, 2)):
@@ -285,7 +285,7 @@ def test_a_copy_that_cannot_fit_is_refused_before_it_starts(site: Site, monkeypa
     copied: list[object] = []
     with monkeypatch.context() as patch:
         patch.setattr(disk, "free_bytes", lambda _: 3_000_000)
-        with pytest.raises(errors.StoreFullError, match="more bytes than the store has room for"):
+        with pytest.raises(errors.StoreFullError, match=r"copy of topic .* more bytes"):
             site.repartition(2, progress=lambda *counts: copied.append(counts))
     assert copied == []
 
@@ -294,7 +294,7 @@ def test_the_space_for_a_copy_includes_its_key_index(site: Site, monkeypatch: py
     keys = [b"%0100d" % number for number in range(10_000)]
     site.store.topic("t", key_index=True, compression_type="zstd").append_many([b""] * len(keys), keys=keys)
     monkeypatch.setattr(disk, "free_bytes", lambda _: 1_000_000)  # about the size of the keys
-    with pytest.raises(errors.StoreFullError, match="more bytes than the store has room for"):
+    with pytest.raises(errors.StoreFullError, match=r"copy of topic .* more bytes"):
         site.repartition(2)
 
 

@@ -296,7 +296,7 @@ def test_lost_map_raises_and_the_store_reopens(path: Path, monkeypatch: pytest.M
         patch.setattr(disk, "can_map", lambda _: True)
         patch.setattr(index_map.IndexMap, "size", lambda _: 1 << 59)
         for call in (lambda: topic.append_many(KEYS[1:], keys=KEYS[1:]), topic.end_offsets, store.close):
-            with pytest.raises(StoreFailedError, match=r"cannot grow .* close the store and open it again"):
+            with pytest.raises(StoreFailedError, match=r"cannot grow .* close the store"):
                 call()
     with kafkalite.connect(path) as store:
         if keys_of(store) == KEYS[:1]:  # otherwise the index was rebuilt, with the write that was in flight

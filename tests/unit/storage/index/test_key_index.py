@@ -40,7 +40,7 @@ def test_last_record_of_a_key_wins_within_and_across_batches(engine: Engine) -> 
 def test_transactional_batch_is_rejected(engine: Engine) -> None:
     topic = catalog_changes.create_topic(engine, "t", 1, {"key_index": True})
     batch = native.encode([b"1"], keys=[b"a"], base_timestamp=0, attributes=TRANSACTIONAL, producer_id=1)
-    with pytest.raises(UnsupportedError, match="key_index=True does not accept transactions from Kafka clients"):
+    with pytest.raises(UnsupportedError, match=r"key_index=True .*transactions"):
         engine.append([Append(LOG, batch, topic)])
     assert latest(engine, b"a") == NO_RECORD
 

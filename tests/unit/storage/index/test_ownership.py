@@ -156,5 +156,5 @@ def test_in_a_bounded_store_an_append_waits_for_a_copy_only_until_its_timeout(st
         error = threads.submit(outgrow_the_map, store, 0.5).exception(PATIENCE_S)
         appends = threads.submit(outgrow_the_map, store)
 
-    assert "until this process has copied it" in str(error)
+    assert "index cannot grow" in str(error)
     appends.result()
