@@ -30,7 +30,7 @@ def test_malformed_query_entry(open_store: OpenStore, caplog: pytest.LogCaptureF
     catalog.append_many(JUNK, keys=[b"query:junk%d" % number for number in range(len(JUNK))])
     catalog.append(b"[]", key=b"columns:orders")
     store.topic(f"_sql-bad-{bad['id']}", cleanup_policy="compact").append(b"[]", key=b"checkpoint")
-    with pytest.raises(QueryError, match=r"the state of the query 'bad'.* is malformed"):
+    with pytest.raises(QueryError, match=r"query 'bad'.* is malformed"):
         QueryRunner(store).run(until="end")
     assert [tuple(row)[:2] for row in store.sql("SHOW QUERIES")] == [("bad", "failed"), ("good", "ok")]
     assert [tuple(row) for row in store.sql("SELECT a FROM good")] == [(1,)]

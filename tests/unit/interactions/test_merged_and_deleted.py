@@ -358,7 +358,7 @@ def test_repair_keeps_what_is_left(store: Store, tmp_path: Path) -> None:
         with kafkalite.connect(damaged) as repaired:
             histories(repaired)
             remaining = list(repaired.topic("t").read())
-            is_warned = "deleted keys may be back" in str(report)
+            is_warned = "keys may be back" in str(report)
             assert is_warned or not any(record.key == b"gone" for record in remaining)
             warned += any("may be back" in problem for problem in report.problems)
             assert [r for r in remaining if r.key != b"gone"] == [

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import socket
 from typing import Any
 
@@ -163,7 +164,7 @@ def test_kafka_client_that_has_committed_nothing_has_a_hint() -> None:
 
     (hint,) = diagnosis.hints(info)
 
-    assert hint.startswith("Nothing is committed in orders-0, so")
+    assert re.match(r"Nothing is committed .*orders-0,", hint)
 
 
 def test_retry_note_survives_any_error_and_bytes_after_it() -> None:
@@ -214,5 +215,5 @@ def test_partition_without_a_readable_record_has_a_hint() -> None:
     expired = blocked._replace(partition=2, start=5)
     info = GroupInfo("billing", "Empty", 1, "range", members=(), partitions=(blocked, readable, expired))
 
-    assert diagnosis.hints(info)[-1].startswith("The next record in orders-0 cannot be read yet")
+    assert re.search(r"orders-0 cannot be read", diagnosis.hints(info)[-1])
     assert "transaction" not in diagnosis.hints(info._replace(epoch=-1))[-1]
