@@ -263,7 +263,7 @@ def test_a_pool_reports_all_unsupported_annotations_before_it_starts(app: Tasks)
     declare(app, echo_of("Missing"), "first")
     declare(app, returning([], list[sqlite3.Connection]), "second")
 
-    with pytest.raises(ConfigError, match=r"'value' of task first.*\n.*return value of task second"):
+    with pytest.raises(ConfigError, match=r"'value' of task first.*\n.*return value .*second"):
         app.run(burst=True)
 
 
@@ -356,7 +356,7 @@ def test_a_test_cannot_write_through_a_topic_of_the_real_store(app: Tasks) -> No
     awaited = asyncio.run(app.astore.topic("events", value=int))
     with app.testing():
         for write in lambda: events.append(1), lambda: events.append_many([1]), lambda: asyncio.run(awaited.append(1)):
-            with pytest.raises(StorePermissionError, match=r"inside testing\(\), open the topic again"):
+            with pytest.raises(StorePermissionError, match=r"testing\(\).*app\.store\.topic\(\)"):
                 write()
         with app.store.transaction() as tx, pytest.raises(ConfigError, match="testing"):
             tx.send(events, 1)

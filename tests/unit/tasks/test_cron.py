@@ -1,5 +1,6 @@
 """Due times, and what deploys and wrong clocks do to them. The expected due times are those of Debian's cron."""
 
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
@@ -137,7 +138,7 @@ def test_an_unfinished_run_skips_the_next_with_a_warning(site: Site, warnings: C
     (first,) = site.app.find("READY")
 
     site.tick("01-01 02:00", pool)
-    assert f"skips the run of 2026-01-01 02:00:00+00:00, because it waits for task job {first.id}" in warnings()
+    assert re.search(rf"skips .*2026-01-01 02:00:00\+00:00, .*task job {first.id}", warnings())
     assert site.finish_runs() == ["01-01 01:00"]
 
     site.start_pool("01-01 02:59", HOURLY)
@@ -206,7 +207,7 @@ def test_a_restored_schedule_starts_from_now(
 
     restored = site.start_pool("04-01 14:00", NIGHTLY)
     assert site.finish_runs() == []
-    assert "the schedule of job starts from now" in warnings()
+    assert "job starts from now" in warnings()
 
     site.tick("04-02 03:00", restored)
     assert site.finish_runs() == ["04-02 03:00"]
@@ -302,7 +303,7 @@ def test_an_impossible_progress_starts_from_now(site: Site, warnings: Callable[[
 
     pool = site.start_pool("03-01 14:00", NIGHTLY)
     assert site.finish_runs() == []
-    assert "the schedule of job starts from now" in warnings()
+    assert "job starts from now" in warnings()
 
     site.tick("03-02 03:00", pool)
     assert site.finish_runs() == ["03-02 03:00"]

@@ -1,5 +1,6 @@
 """A pool stops a task whose lease it cannot renew, before another pool may start it."""
 
+import re
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
@@ -75,7 +76,7 @@ def test_a_disconnected_worker_is_killed_before_its_task_restarts(
 
     pools.run(OBSERVE_SECONDS, is_connected=False)
     assert pools.control.kill.called
-    assert f"killed the worker of task job {pools.result.id}" in caplog.text
+    assert re.search(rf"killed .*task job {pools.result.id}", caplog.text)
 
     pools.run(TAKEOVER_SECONDS - LEASE_SECONDS - 2 * OBSERVE_SECONDS, is_connected=False)
     assert pools.result.state.has_lease

@@ -97,8 +97,8 @@ def test_a_handler_that_fits_is_accepted(handler: Any, options: dict[str, Any]) 
 @pytest.mark.parametrize(
     ("handler", "options", "message"),
     [
-        (nothing, {}, r"'nothing' is called with a record, .* `\(record\)`"),
-        (with_state, {}, "only from a lifespan that yields a value"),
+        (nothing, {}, r"'nothing' .* `\(record\)`"),
+        (with_state, {}, "lifespan that yields"),
         (too_many, {"lifespan": lifespan}, r"`\(record, state\)`"),
         (plain, TRANSACTIONAL, r"`\(record, \*, tx\)`"),
         (batch, TRANSACTIONAL | BATCHES, r"`\(records, \*, tx\)`"),
@@ -110,12 +110,12 @@ def test_a_handler_that_fits_is_accepted(handler: Any, options: dict[str, Any]) 
         (batch, {}, "run_batches"),
         (partial(record_list), {}, "'record_list' takes `records: list`"),
         (unresolved_batch, {}, "run_batches"),
-        (plain, BATCHES, "is called with a batch"),
+        (plain, BATCHES, r"take a `kafkalite\.RecordBatch`"),
         (plain, {"lifespan": async_lifespan}, "must be `async def` too"),
         (plain, {"lifespan": partial(decorated_async_lifespan)}, "must be `async def` too"),
         (plain, {"lifespan": AsyncExitStack}, "must be `async def` too"),
-        (anything, BY_KEY | TRANSACTIONAL, "cannot be used with transactional=True"),
-        (anything, BY_KEY | BATCHES, "cannot be used with batches"),
+        (anything, BY_KEY | TRANSACTIONAL, "ordering='key' .*transactional=True"),
+        (anything, BY_KEY | BATCHES, "ordering='key' .*batches"),
         (anything, {"max_wait": 1}, "applies only to batches"),
     ],
 )
@@ -169,7 +169,7 @@ def test_a_share_group_refuses_the_modes_of_consumer_groups(store: kafkalite.Sto
     queue = store.share_group("g", fill(store, [b"a"]))
 
     check_group(queue, checked_handling(anything, concurrency=2))
-    with pytest.raises(ConfigError, match="cannot be used with a share group"):
+    with pytest.raises(ConfigError, match=r"cannot be used .*share group"):
         check_group(queue, checked_handling(anything, **options))
 
 

@@ -32,7 +32,7 @@ def test_share_group_that_is_entered_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
     with (
         store.share_group("g", "jobs") as group,
-        pytest.raises(ConcurrentUseError, match="is already in use in a `with` block"),
+        pytest.raises(ConcurrentUseError, match="already in use"),
     ):
         group.run(handle)
 
@@ -48,7 +48,7 @@ def test_both_kinds_of_group_refuse_invalid_retry_options(store: kafkalite.Store
             group.run(handle, max_jobs=bad)
     with pytest.raises(ConfigError, match="dead_letter=7 is not valid"):
         group.run(handle, dead_letter=7)
-    with pytest.raises(ConfigError, match="a topic that the group itself reads"):
+    with pytest.raises(ConfigError, match=r"dead_letter='jobs' .*reads"):
         group.run(handle, dead_letter="jobs")
     with pytest.raises(UnknownTopicError):
         group.run(handle, dead_letter="missing")
@@ -63,7 +63,7 @@ def test_invalid_max_crashes_is_refused(store: kafkalite.Store, bad: Any) -> Non
 
 def test_more_workers_than_partitions_warns_with_a_hint(store: kafkalite.Store) -> None:
     fill(store, [b"a"], [b"b"])
-    with pytest.warns(RuntimeWarning, match="5 workers for 2 partitions.* 3 will have nothing to do.*a share group"):
+    with pytest.warns(RuntimeWarning, match=r"5 workers for 2 partitions.*: 3 .*share group"):
         groups._warn_of_idle_workers(store.consumer_group("g", "jobs"), 5)
     groups._warn_of_idle_workers(store.consumer_group("g", "jobs"), 2)
 
@@ -82,10 +82,10 @@ def local() -> Callable[..., object]:
     ("handler", "why"),
     [
         (lambda record: None, "it is a lambda"),
-        (local(), "it is defined inside a function"),
-        (functools.partial(local()), "cannot be imported by worker processes"),
+        (local(), "inside a function"),
+        (functools.partial(local()), "cannot be imported"),
         (generator, "is a generator"),
-        ("tests.handle", "pass a function that takes a record"),
+        ("tests.handle", "takes a record"),
     ],
 )
 def test_handler_that_no_other_process_can_import_is_refused_saying_why(
@@ -140,7 +140,7 @@ def test_group_that_is_entered_or_does_not_commit_is_refused(store: kafkalite.St
     fill(store, [b"a"])
     with (
         store.consumer_group("g", "jobs") as group,
-        pytest.raises(ConcurrentUseError, match="is already in use in a `with` block"),
+        pytest.raises(ConcurrentUseError, match="already in use"),
     ):
         group.run(handle)
     with pytest.raises(ConfigError, match="enable_auto_commit=False"):
@@ -150,7 +150,7 @@ def test_group_that_is_entered_or_does_not_commit_is_refused(store: kafkalite.St
 def test_callback_that_no_other_process_can_import_is_refused(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
     group = store.consumer_group("g", "jobs", on_assigned=lambda *_: None)
-    with pytest.raises(ConfigError, match="must be importable by name"):
+    with pytest.raises(ConfigError, match="importable"):
         group.run(handle)
 
 

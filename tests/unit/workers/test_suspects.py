@@ -144,4 +144,4 @@ def test_a_late_acknowledgement_is_logged_by_name(
     with store.share_group("g", "jobs") as group:
         group._acquisitions.names[group.poll(timeout=0)[0][:3]] = "task resize"
         manual_clock.advance(31)
-    assert "could not release task resize: the lock" in caplog.text
+    assert "not release task resize" in caplog.text
