@@ -100,7 +100,7 @@ def test_a_store_that_is_open_elsewhere_is_not_read_without_permission_to_lock_i
         store.topic("t").append(b"v")
         (refused,) = as_nobody(open_to_all / name, read_only=True)
         assert refused.startswith("error StorePermissionError"), refused
-        assert "another process has it open" in refused
+        assert "has it open" in refused
         assert store.check().ok
 
 

@@ -249,7 +249,7 @@ def test_the_page_survives_the_loss_of_the_only_host_in_its_url(browser: Browser
             )
 
             hosts.stop()
-            page.get_by_text("The store is not responding").wait_for()
+            page.get_by_text("store is not responding").wait_for()
             page.get_by_text("Their state is unknown").wait_for()
 
 

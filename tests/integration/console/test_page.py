@@ -710,7 +710,7 @@ def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: 
             dialog = page.locator("dialog")
             page.get_by_role("link", name="Ready").click()
             row(page, "flights.export").locator("b").click()
-            expect(dialog).to_contain_text("It is waiting for a worker for the queue 'default'")
+            expect(dialog).to_contain_text(re.compile(r"waiting for a worker .*'default'"))
             page.keyboard.press("Escape")
 
             # A member of the share group stands in for the worker's process.
@@ -727,7 +727,7 @@ def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: 
                 assert result.status == "RUNNING"
                 assert result.state.is_canceled
 
-                row(page, "canceled, and its code has not stopped yet").locator("b").click()
+                row(page, "not stopped yet").locator("b").click()
                 expect(dialog).to_contain_text("It is waiting for its code to stop")
                 expect(dialog.get_by_role("button", name="Cancel task")).to_have_count(0)
                 site.picture(page, "canceled-task")

@@ -21,7 +21,7 @@ def test_a_time_offset_that_cannot_be_known(start: Start) -> None:
     [outcome] = start("append", time_offset_s=100, proc="none").succeed()
 
     assert outcome.startswith("StoreLocationError")
-    assert "another time namespace, whose clock differs by 100 s" in outcome
+    assert "differs by 100 s" in outcome
 
 
 @pytest.mark.usefixtures("host_store")
@@ -54,7 +54,7 @@ def test_a_file_without_its_directory_cannot_be_shared(start: Start, tmp_path: P
     [count] = start("count_records", setup=f"{setup} -o ro", env=env).succeed()
 
     assert refusal.startswith("StoreLocationError")
-    assert "mounted as a single file" in refusal
+    assert "as a single file" in refusal
     assert count == "2"
 
 

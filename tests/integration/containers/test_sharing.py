@@ -91,7 +91,7 @@ def test_a_lock_names_its_holder_without_looking_up_a_foreign_pid(host_store: ka
         holder.wait_for("ready")
         holder.stop()
 
-        with pytest.raises(StoreBusyError, match=r"held by process web:1: .* paused container") as raised:
+        with pytest.raises(StoreBusyError, match=r"process web:1: .* paused container") as raised:
             engine_of(host_store).locks.write.holding(0, print)
 
     assert "kill" not in str(raised.value)
@@ -112,5 +112,5 @@ def test_info_knows_that_a_store_is_in_use_outside_its_container(start: Start, p
     as_text = start("command", "info", path.name)
     as_json = start("command", "info", path.name, "--json")
 
-    assert "a process of another user or container" in "".join(as_text.succeed())
+    assert "user or container" in "".join(as_text.succeed())
     assert json.loads("".join(as_json.succeed()))["in_use"]

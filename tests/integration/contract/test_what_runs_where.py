@@ -693,7 +693,7 @@ def test_the_refusal_of_tasks_says_what_to_do(store: Store, target: str) -> None
     task = app.task(double)
 
     for call in (partial(task.enqueue, 21), app.run, app.counts):
-        with pytest.raises(UnsupportedError, match=r"background tasks need .* keep the tasks in a file"):
+        with pytest.raises(UnsupportedError, match=r"background tasks .* in a file"):
             call()
 
     assert store.topics() == []

@@ -558,7 +558,7 @@ def test_neither_a_foreign_file_nor_a_last_copy_is_deleted(store: Store) -> None
     topic.append(1)
     lose_load(store, "t")
     topic.delete_records({0: 2})
-    with pytest.raises(PipelineStepFailed, match="removed before they were loaded"):
+    with pytest.raises(PipelineStepFailed, match="skip_removed=True"):
         export(source(store, "t", delete_incomplete=True))
     assert len(list(path.parent.iterdir())) == 2
 
@@ -589,7 +589,7 @@ def test_the_rows_of_one_record_are_not_merged_into_one(store: Store, tmp_path: 
     store.topic("t", value=JSON).append([1, 2])
     pipeline = dlt.pipeline("export", str(tmp_path), destination=dlt.destinations.duckdb(str(tmp_path / "d.duckdb")))
     items = source(store, "t").add_yield_map(lambda row: (row | {"n": n} for n in row["_value"]))
-    with pytest.raises(PipelineStepFailed, match="a primary key of your own"):
+    with pytest.raises(PipelineStepFailed, match=r"add_yield_map .* primary key"):
         pipeline.run(items)
     pipeline.run(items.apply_hints(write_disposition="merge", primary_key=["_offset", "n"]))
     with pipeline.sql_client() as client:
@@ -609,7 +609,7 @@ def test_an_export_from_an_outdated_state_is_refused(store: Store) -> None:
     for n, pipeline in enumerate([first, first, lake()]):
         topic.append(n)
         pipeline.run(source(store, "t"))
-    with pytest.raises(PipelineStepFailed, match="is not the stored one"):
+    with pytest.raises(PipelineStepFailed, match="local state"):
         first.run(source(store, "t"))
 
 

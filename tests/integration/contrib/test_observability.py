@@ -76,4 +76,4 @@ def test_a_pool_warns_once_if_sentry_lacks_the_integration(
     command = [sys.executable, "shop.py"]
     output = subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, text=True, timeout=120)
 
-    assert output.count("Sentry is set up without kafkalite's integration") == warning_count
+    assert output.count("integrations=[KafkaliteIntegration()]") == warning_count

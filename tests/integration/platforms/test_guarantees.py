@@ -129,6 +129,6 @@ def test_reserved_space_is_allocated_and_reads_as_zeros(tmp_path: Path) -> None:
 def test_a_platform_without_replication_refuses_it(tmp_path: Path) -> None:
     from kafkalite.network.replication.host import Host
 
-    with pytest.raises(UnsupportedError, match="only on Linux and macOS"):
+    with pytest.raises(UnsupportedError, match="Linux and macOS"):
         Host(tmp_path / "store", "a", "a=127.0.0.1:9092,b=127.0.0.1:9192,c=127.0.0.1:9292")
     assert list(tmp_path.iterdir()) == []

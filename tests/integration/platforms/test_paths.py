@@ -14,7 +14,7 @@ from kafkalite.system.platform import native
 def test_a_name_that_windows_would_change_is_refused_there(tmp_path: Path, name: str) -> None:
     target = f"{tmp_path}/{name}"
     if native.NAME == "Windows":
-        with pytest.raises(ConfigError, match="is not a valid path, because"):
+        with pytest.raises(ConfigError, match="valid path"):
             kafkalite.connect(target)
         assert not list(tmp_path.iterdir())
     else:

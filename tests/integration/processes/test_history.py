@@ -101,5 +101,5 @@ def test_a_kill_after_the_victims_own_end_is_an_error(fork: Fork) -> None:
 
 def test_a_child_that_hangs_is_named(fork: Fork) -> None:
     child = fork(signal.pause)
-    with pytest.raises(ChildFailedError, match=r"pause in process \d+ did not answer within 0.1 s"):
+    with pytest.raises(ChildFailedError, match=r"pause in process \d+ .*answer within 0\.1 s"):
         child.result(0.1)

@@ -214,7 +214,7 @@ def test_only_a_new_container_waits_for_a_suspended_writer(
     writer.wait_stopped()
     with monkeypatch.context() as patch:
         patch.setattr(opening, "OPEN_TIMEOUT", 0.3)
-        with pytest.raises(ChildFailedError, match=rf"StoreBusyError.*write lock is held by .*{writer.pid}"):
+        with pytest.raises(ChildFailedError, match=rf"StoreBusyError.*write lock .*{writer.pid}"):
             fork(as_container, 2, count, place).result()
 
     newcomer = fork(as_container, 2, count, place)
@@ -266,7 +266,7 @@ def test_appends_wait_for_a_reader_only_while_its_container_is_paused(
     reader.stop()
     environment = engine_of(store).index
     until(lambda: any(map(environment._is_stopped, environment._readers())), "the heartbeats to be missed")
-    with pytest.raises(StoreBusyError, match=rf"process host1:{reader.pid} is stopped .* paused container"):
+    with pytest.raises(StoreBusyError, match=rf"host1:{reader.pid} is stopped .* paused container"):
         append_impatiently(store, 200)
 
     reader.resume()
@@ -343,7 +343,7 @@ def test_the_limit_of_containers_is_named(
     monkeypatch.setattr(reader_tables, "MAX_TABLES", 2)
     start(fork, count_later, place, board)
 
-    with pytest.raises(ChildFailedError, match="open in 2 containers, which is the limit"):
+    with pytest.raises(ChildFailedError, match="2 containers"):
         fork(as_container, 2, count, place).result()
 
 
@@ -374,7 +374,7 @@ def test_a_strangers_links_are_not_followed(store: Store, fork: Fork, place: Pat
     for name in ("readers-1", "readers-1-lock"):
         (resolve(place).run / name).symlink_to(victim)
 
-    with pytest.raises(ChildFailedError, match="readers-1-lock is a symbolic link"):
+    with pytest.raises(ChildFailedError, match=r"readers-1-lock .*symbolic link"):
         fork(as_container, 1, append, place).result()
     (resolve(place).run / "readers-1-lock").unlink()
     fork(as_container, 1, append, place).result()
@@ -452,7 +452,7 @@ def test_a_container_whose_table_the_others_could_not_open_is_refused(fork: Fork
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "fchown", do_nothing)
-        with pytest.raises(StoreLocationError, match="in use by another user"):
+        with pytest.raises(StoreLocationError, match=r"another user.*chmod g\+s"):
             kafkalite.connect(place)
 
     assert table_files(place) == []

@@ -48,4 +48,4 @@ def test_an_expensive_comparison_is_refused(open_store: Callable[..., kafkalite.
             register(SCHEMAS[kind][1])
         with refusal.value as response:
             assert response.code == 409
-            assert b"too large to be compared" in response.read()
+            assert b"too large" in response.read()

@@ -53,7 +53,7 @@ def test_a_declaration_cannot_change_the_types_of_state(store: kafkalite.Store) 
     add(store, 1)
     store.sql(f"CREATE {TOTALS}")
     run(store)
-    with pytest.raises(QueryError, match="has state in which the column 'amount' is BIGINT"):
+    with pytest.raises(QueryError, match=r"state .*'amount' is BIGINT"):
         store.sql("CREATE STREAM orders (item VARCHAR, amount VARCHAR)")
     store.sql("CREATE STREAM orders (item VARCHAR, amount BIGINT)")
     add(store, 2.5, 2)
@@ -116,14 +116,14 @@ def test_a_query_stops_when_its_topics_no_longer_mean_the_same(store: kafkalite.
     run(store)
     store.topic("totals").alter(partitions=3)
     add(store, 2)
-    with pytest.raises(QueryError, match="partitions were added to the table 'totals'"):
+    with pytest.raises(QueryError, match=r"'totals'.*topic repartition"):
         run(store)
     store.delete_topic("totals")
     store.topic("totals", cleanup_policy="compact")
-    with pytest.raises(QueryError, match="was deleted with its rows"):
+    with pytest.raises(QueryError, match=r"table .* was deleted"):
         run(store)
     store.topic("orders").alter(cleanup_policy="compact")
-    with pytest.raises(QueryError, match="cleanup policy of 'orders' has changed"):
+    with pytest.raises(QueryError, match="cleanup policy of 'orders'"):
         run(store)
 
 

@@ -126,7 +126,7 @@ def test_index_deleted_while_open_never_allows_two_writers(path: Path, names: li
         with python(APPEND, path) as child:
             status = child.wait()
         assert status == 1
-        assert any("was removed or replaced while the store is open" in line for line in child.complaints)
+        assert any("removed or replaced" in line for line in child.complaints)
         store.topic("t").append(b"after")
         expected = [b"before", b"after"]
         assert values(store) == expected

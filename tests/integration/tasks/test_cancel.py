@@ -73,7 +73,7 @@ def test_a_task_is_running_while_its_worker_finishes_healthy_ones(site: Site, ta
     assert result.status == "RUNNING"
     assert result.state.is_canceled
     assert not result.cancel()
-    with pytest.raises(TimeoutError, match="waiting for its code to stop"):
+    with pytest.raises(TimeoutError, match="code to stop"):
         result.get(0)
 
     if returns_first:

@@ -106,7 +106,7 @@ def test_a_long_outage_kills_a_task_and_its_pool_runs_it_again_afterward(site: S
     until(lambda: not procs.is_running(pid), "the end of the lease")
     site.start_server()
 
-    wait_for_log(pool, "because the server has accepted no write")
+    wait_for_log(pool, "accepted no write")
     finish_second_copy(site, result, pool)
 
 

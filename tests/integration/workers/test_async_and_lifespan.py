@@ -47,7 +47,7 @@ def test_an_awaitable_from_a_plain_function_stops_the_pool_and_keeps_the_record(
     store: kafkalite.Store, is_queue: bool
 ) -> None:
     fill(store, [b"a"])
-    with pytest.raises(WorkerError, match="returned an awaitable for 'jobs', partition 0, offset 0"):
+    with pytest.raises(WorkerError, match="awaitable for 'jobs', partition 0, offset 0"):
         run(store, handlers.returns_a_coroutine, is_queue=is_queue, attempts=1)
     run(store, handlers.concurrent, is_queue=is_queue, attempts=1)
     assert values("handled") == ["a"]
@@ -91,7 +91,7 @@ def test_handlers_use_the_store_that_the_lifespan_opened(
         (handlers.concurrent, handlers.failing_shutdown, "shutdown failed: ConnectionError: not flushed"),
         (handlers.concurrent, handlers.without_yield, "put `yield` between"),
         (handlers.with_state, handlers.returns_async_context, "the handler must be `async def` too"),
-        (handlers.blocking, handlers.lifespan, "called with a record and the value that the lifespan yields"),
+        (handlers.blocking, handlers.lifespan, r"`\(record, state\)`"),
     ],
 )
 def test_a_failing_lifespan_stops_the_pool(store: kafkalite.Store, handler: Any, lifespan: Any, why: str) -> None:

@@ -132,10 +132,10 @@ def test_closing_the_store_ends_its_pool(
     with ThreadPoolExecutor() as executor:
         running = executor.submit(group.run, handlers.wait_for_release, until="end")
         until(handlers.events, "the job has begun")
-        with pytest.warns(RuntimeWarning, match="its store is being closed"):
+        with pytest.warns(RuntimeWarning, match=r"store .*closed.*stop\(\)"):
             store.close()
 
-    with pytest.raises(ClosedError, match="before the pool reached its end"):
+    with pytest.raises(ClosedError, match=r"closed .* run\(\)"):
         running.result()
     assert not procs.is_running(int(handlers.events()[0][2]))
 

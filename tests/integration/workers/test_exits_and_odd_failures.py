@@ -2,6 +2,7 @@
 
 import functools
 import os
+import re
 from typing import Any
 
 import pytest
@@ -65,7 +66,7 @@ def test_a_stop_interrupts_the_startup(store: kafkalite.Store, handler: Any, lif
 
 def test_a_failed_background_task_is_named(store: kafkalite.Store) -> None:
     fill(store, [b"hang"])
-    with pytest.raises(WorkerError, match="background task of a worker's lifespan failed: ConnectionError"):
+    with pytest.raises(WorkerError, match=r"background task .*: ConnectionError"):
         run(store, handlers.concurrent, is_queue=False, lifespan=handlers.failing_background)
     assert letters(store) == {}
 
@@ -77,7 +78,7 @@ def test_a_job_queue_continues_with_a_recreated_topic(store: kafkalite.Store, ca
         while not values("handled"):
             yield
         store.delete_topic("jobs")
-        while "waiting until a deleted topic" not in caplog.text:
+        while "is created again" not in caplog.text:
             yield
         fill(store, [b"slow"])  # it outlasts its lock, unless that is renewed
         while "slow" not in values("handled"):
@@ -91,7 +92,7 @@ def test_a_job_queue_continues_with_a_recreated_topic(store: kafkalite.Store, ca
 
 def test_the_main_module_is_not_blamed_after_its_import(store: kafkalite.Store) -> None:
     fill(store, [b"a"])
-    with pytest.raises(WorkerError, match=r"See its output for the reason$"):
+    with pytest.raises(WorkerError, match=r"for the reason$"):
         run(store, handlers.blocking, is_queue=False, begin=functools.partial(os._exit, 7))
 
 
@@ -107,4 +108,4 @@ def test_any_failure_of_any_record_becomes_a_dead_letter(store: kafkalite.Store,
     assert len(dead[b"huge"]) == 4096
     assert dead[b"surrogate"].endswith("ValueError: ann \\ud83d")
     assert dead[b"mute"].endswith("with _MuteError")
-    assert dead[b"later"].endswith("7200 s; the topic's retention would remove it before its next attempt")
+    assert re.search(r"7200 s; .*retention", dead[b"later"])

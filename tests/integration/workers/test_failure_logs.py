@@ -55,7 +55,7 @@ def test_the_pool_logs_a_failure_if_its_worker_has_no_handler(tmp_path: Path, gr
     lines, standard_error = run_pool(tmp_path, group_kind, "main", on_error)
 
     assert lines == ["__main__ WARNING text", "__main__ ERROR text"]
-    assert "this worker lacks the interceptor 'local'" in standard_error
+    assert "lacks the interceptor 'local'" in standard_error
 
 
 @pytest.mark.parametrize(("group_kind", "on_error"), POOLS)

@@ -1,6 +1,7 @@
 """What a pool offers to frameworks: names of jobs, time limits, and a function that ends it."""
 
 import asyncio
+import re
 import time
 from pathlib import Path
 from typing import Any
@@ -50,7 +51,7 @@ def test_a_time_limit_is_reported_by_name_before_the_kill(
     )  # fmt: skip
     assert reported == ["job slow"]
     assert "job slow" in names
-    assert "job slow timed out after its time limit of 0.2 s" in caplog.text
+    assert re.search(r"job slow timed out .* 0\.2 s", caplog.text)
     assert not any(
         "offset" in log_record.getMessage() for log_record in caplog.records if log_record.name == "kafkalite.workers"
     )

@@ -132,7 +132,7 @@ def test_a_retried_record_is_revealed(run: Run, location: str, kind: str, option
 
 @pytest.mark.parametrize(
     ("handler_name", "options", "error"),
-    [("time_out", {"job_timeout": 1}, "a timeout after job_timeout=1"), ("crash", {}, "a crash of its worker")],
+    [("time_out", {"job_timeout": 1}, "a timeout after job_timeout=1"), ("crash", {}, "a crash")],
 )
 def test_an_attempt_that_ends_its_worker_is_revealed(
     run: Run, location: str, handler_name: str, options: dict[str, Any], error: str

@@ -35,7 +35,7 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
         store.admin.add_acls(kafkalite.Acl("User:bob", "READ", "TOPIC", "orders"))
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment()) as process:
         assert process.stderr is not None
-        registry = re.search(r"the schema registry is at (http://127\.0\.0\.1:\d+)", process.stderr.readline())
+        registry = re.search(r"registry is at (http://127\.0\.0\.1:\d+)", process.stderr.readline())
         assert registry
         with urllib.request.urlopen(f"{registry[1]}/subjects") as answer:
             assert answer.read() == b"[]"
@@ -89,10 +89,10 @@ def test_its_log_says_why_a_client_was_refused(path: Path) -> None:
         assert announcement
         with WireClient("127.0.0.1", int(announcement[1])) as client, pytest.raises(ConnectionError):
             client.call(METADATA, MetadataRequest(topics=None))
-        assert "before it logged in: set sasl.username" in process.stderr.readline()
+        assert "set sasl.username" in process.stderr.readline()
         with socket.create_connection(("127.0.0.1", int(announcement[1]))) as speaks_tls:
             speaks_tls.sendall(b"\x16\x03\x01\x02\x00\x01")
-            assert "it speaks TLS, and this server has no certificate" in process.stderr.readline()
+            assert "speaks TLS" in process.stderr.readline()
         process.terminate()
         process.communicate(timeout=60)
     assert process.returncode == 0

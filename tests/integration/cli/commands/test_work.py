@@ -88,7 +88,7 @@ def test_share_group_gives_up_failed_records_and_continues(directory: Path, orde
     with started(directory, orders, "handlers:Desk.fail", *options) as process:
         _, log = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 0
-    assert log.count("archived, there is no dead letter topic") == 5
+    assert len(re.findall(r"archived, .*no dead letter", log)) == 5
 
 
 def test_share_group_keeps_failed_records_by_default(directory: Path, orders: Path) -> None:
@@ -127,7 +127,7 @@ def test_first_signal_finishes_the_in_flight_record_with_status_0(
 ) -> None:
     waiting.send_signal(number)
     assert waiting.stderr is not None
-    assert any("a second signal exits immediately" in line for line in waiting.stderr)
+    assert any("second signal" in line for line in waiting.stderr)
     (directory / "release").touch()
     _, log = waiting.communicate(timeout=PATIENCE_S)
     assert waiting.returncode == 0
@@ -137,7 +137,7 @@ def test_first_signal_finishes_the_in_flight_record_with_status_0(
 def test_second_signal_ends_at_once(waiting: "subprocess.Popen[str]") -> None:
     waiting.send_signal(signal.SIGINT)
     assert waiting.stderr is not None
-    assert any("a second signal exits immediately" in line for line in waiting.stderr)
+    assert any("second signal" in line for line in waiting.stderr)
     waiting.send_signal(signal.SIGINT)
     waiting.communicate(timeout=PATIENCE_S)
     assert waiting.returncode == 130

@@ -118,9 +118,9 @@ def test_header_alone_is_a_file_without_rows(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("data", "said"),
     [
-        (b"", "its first line is b''"),
-        (b"a,b,c\n1,2,3\n", "its first line is b'a,b,c'"),
-        (SOURCE.replace(b"\n", b"\r\n"), "not a file of flights"),
+        (b"", "first line .*b''"),
+        (b"a,b,c\n1,2,3\n", "first line .*b'a,b,c'"),
+        (SOURCE.replace(b"\n", b"\r\n"), "first line"),
         (SOURCE + b"2013,2\n", "line 4 of .* has 2 columns instead of 19: b'2013,2'"),
         (SOURCE + b"\n", "line 4 of .* has 1 columns"),
         (SOURCE.replace(b"2013-01-02T20:00:00Z", b"yesterday"), "line 3 of .*yesterday"),
@@ -156,10 +156,10 @@ def test_weave_accepts_equal_lines_in_several_partitions() -> None:
 @pytest.mark.parametrize(
     ("partitions", "said"),
     [
-        ([[b"a"], [b"c"]], "line 2 is not the next value of any of 2 partitions: b'b'"),
+        ([[b"a"], [b"c"]], "line 2 .* 2 partitions: b'b'"),
         ([[b"b", b"a"], [b"c"]], "line 1 .*: b'a'"),
-        ([[b"a", b"b", b"c", b"c"]], "partition 0 has values after the last line: b'c'"),
-        ([[b"a", b"b", b"c"], [b"x"]], "partition 1 has values after the last line: b'x'"),
+        ([[b"a", b"b", b"c", b"c"]], "partition 0 .*: b'c'"),
+        ([[b"a", b"b", b"c"], [b"x"]], "partition 1 .*: b'x'"),
     ],
 )
 def test_weave_refuses_what_is_missing_out_of_order_or_too_much(partitions: list[list[bytes]], said: str) -> None:

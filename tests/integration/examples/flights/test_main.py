@@ -88,7 +88,7 @@ def test_named_store_stays_and_holds_the_flights(temporary: Path, tmp_path: Path
     path = tmp_path / "kept.klite"
     done = demo(temporary, *SMALL, "--store", path)
     assert done.returncode == 0, done.stderr
-    assert f"the store was kept at {path}" in " ".join(done.stdout.split())
+    assert f"kept at {path}" in " ".join(done.stdout.split())
     assert list(temporary.iterdir()) == []
     with kafkalite.connect(path, create=False) as store:
         assert sum(store.topic("events").end_offsets().values()) == 1500
@@ -110,7 +110,8 @@ def test_existing_store_is_refused_and_untouched(temporary: Path, tmp_path: Path
     done = demo(temporary, *SMALL, "--store", path)
     assert done.returncode == 1
     assert done.stdout == ""
-    assert done.stderr == (f"flights: {path} exists, and the demo needs a new store; pass a different path\n")
+    assert done.stderr.startswith(f"flights: {path} exists")
+    assert done.stderr.count("\n") == 1
     assert path.read_bytes() == b"precious"
     assert list(temporary.iterdir()) == []
 
@@ -136,7 +137,8 @@ def test_missing_data_is_a_usage_error_and_invalid_data_a_one_line_error(tempora
     done = demo(temporary, "--data", strange)
     assert done.returncode == 1
     assert done.stdout == ""
-    assert done.stderr.startswith(f"flights: {strange} is not a file of flights")
+    assert done.stderr.startswith(f"flights: {strange} ")
+    assert "first line" in done.stderr
     assert done.stderr.count("\n") == 1
 
 

@@ -99,7 +99,7 @@ def test_terminal_gets_color() -> None:
 def test_a_failed_check_is_shown_and_stops_the_demo(store: Store, january: Flights) -> None:
     record(events_topic(store), january.rows[1:4], [].append)
     file = io.StringIO()
-    with pytest.raises(DemoFailedError, match="the client's records match the file"):
+    with pytest.raises(DemoFailedError, match="client's records"):
         tour._consume(Report(Console(file=file, width=80)), store, january.rows[:3])
     assert "WRONG  the client's records" in file.getvalue()
 

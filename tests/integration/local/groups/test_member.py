@@ -26,7 +26,7 @@ def test_a_forked_child_cannot_use_a_membership(tmp_path: Path, open_store: Open
             status = 1
             try:
                 for call in (lambda: next(records), *outside(group)):
-                    with pytest.raises(ForkedError, match="create another one in the child"):
+                    with pytest.raises(ForkedError, match="parent process"):
                         call()
                 group.close()  # harmless
 

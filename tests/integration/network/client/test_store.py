@@ -17,7 +17,7 @@ def test_an_unreachable_host_is_named() -> None:
     with socket.socket() as silent:  # it does not listen, and nobody else can
         silent.bind(("127.0.0.1", 0))
         address = f"kafka://127.0.0.1:{silent.getsockname()[1]}"
-        with pytest.raises(KafkaTimeoutError, match=rf"no broker of {address} .* within 1 s: .*refused"):
+        with pytest.raises(KafkaTimeoutError, match=rf"broker of {address} .* within 1 s: .*refused"):
             kafkalite.connect(address, config=QUICK)
 
 

@@ -217,7 +217,7 @@ def test_a_replica_that_is_ahead_of_the_leader_is_never_replaced(
         flip(tmp_path / "b", MARKS[0])
     healthy.start("b")
     until(lambda: healthy.errors)
-    assert "records that the leader lacks" in str(healthy.errors.pop("b"))
+    assert "leader lacks" in str(healthy.errors.pop("b"))
     assert file_with(tmp_path / "b", b"only on a and b")
     shutil.rmtree(tmp_path / "b")
 

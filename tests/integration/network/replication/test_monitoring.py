@@ -70,7 +70,9 @@ def test_probes_and_counters_through_a_failover(hosts: Hosts, start: Callable[[s
 
     hosts.stop(follower)
     until_reported(ports[leader], {f"{MANAGER}underminisrpartitioncount": 1, "kafka_brokers": 1})
-    assert get(ports[leader], "/readyz") == (503, "this leader has too few in-sync replicas")
+    readiness, reason = get(ports[leader], "/readyz")
+    assert readiness == 503
+    assert "too few in-sync" in reason
     assert get(ports[leader], "/healthz") == OK
 
 

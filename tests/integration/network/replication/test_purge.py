@@ -1,5 +1,6 @@
 """A purge through `kafka://` erases the removed records on every host."""
 
+import re
 from pathlib import Path
 
 import kafkalite
@@ -33,7 +34,7 @@ def test_all_replicas_are_purged_even_one_that_was_down(hosts: Hosts, tmp_path: 
         until(lambda: len(hosts.node("a").status()["in_sync"]) == 2)
         store.delete_topic("later")
         (problem,) = store.compact(purge=True).problems
-        assert "host c has not purged" in problem
+        assert re.search(r"host c .*not purged", problem)
         assert [bool(search_store(tmp_path / name, GONE)) for name in "abc"] == [False, False, True]
         hosts.start("c")
         until(lambda: not hosts.problems() and not search_store(tmp_path / "c", GONE))

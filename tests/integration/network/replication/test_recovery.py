@@ -53,7 +53,7 @@ def test_recovery_elects_the_host_with_all_acknowledged_records(
 
         hosts.start("c")
         until(lambda: hosts.roles().get("c") == "follower")
-        with pytest.raises(NotEnoughReplicasError, match="a, b do not answer"):
+        with pytest.raises(NotEnoughReplicasError, match=r"a, b .*--force"):
             recover(members, client, force=False)
 
         hosts.start("b")

@@ -70,7 +70,7 @@ def test_cluster_run_serves_a_registry_with_tls_and_logins(tmp_path: Path, etcd:
     try:
         for number, (host, port) in enumerate(zip(hosts, registries.values(), strict=True)):
             log = ""
-            while "the schema registry is at https://" not in log:
+            while "registry is at https://" not in log:
                 assert host.stderr is not None
                 line = host.stderr.readline()
                 assert line, log

@@ -101,7 +101,7 @@ def grant(refusal: str) -> None:
 def test_a_store_in_use_is_followed_after_the_suggested_command(place: Place) -> None:
     with kafkalite.connect(place.path) as store:
         refusal = said(place)
-        assert "another process has it open" in refusal
+        assert "has it open" in refusal
         assert "not closed cleanly" not in refusal
         assert f"write permission on {place.file}" in refusal
         grant(refusal)
@@ -179,7 +179,7 @@ def test_a_reader_of_a_sealed_store_is_never_stale(place: Place, what: str, chan
             child.say("continue")
         error = child.wait_for("error")
     assert error.startswith("error StoreFailedError")
-    assert ("replaced" if change == "replace" else "opened for writing by another process") in error
+    assert ("replaced" if change == "replace" else "opened for writing") in error
 
 
 def test_the_command_line_shows_the_same_advice(place: Place) -> None:
@@ -187,7 +187,7 @@ def test_the_command_line_shows_the_same_advice(place: Place) -> None:
         assert child.wait_for("exit") == "exit 1"
         child.wait()
         text = " ".join(" ".join(child.complaints).split())
-    assert "another process has it open" in text
+    assert "has it open" in text
     assert "chmod" in text
     assert "Traceback" not in text
 

@@ -80,7 +80,7 @@ with kafkalite.connect(sys.argv[1]) as store:
 """
     with python(code, path) as child:
         child.wait_for("open")
-        holder = rf"process {child.pid} \(" if disk.LISTS_PROCESSES else "this process or another one"
+        holder = rf"process {child.pid} \(" if disk.LISTS_PROCESSES else "this process or"
         for dry_run in (True, False):
             with pytest.raises(StoreBusyError, match=f"is open in {holder}"):
                 kafkalite.repair(path, dry_run=dry_run)

@@ -23,9 +23,9 @@ def test_a_certificate_may_be_self_signed(tmp_path: Path, issue: Callable[..., P
     key = tmp_path / "key.pem"
     subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)
     assert server_context(certificate, key).minimum_version == ssl.TLSVersion.TLSv1_2
-    with pytest.raises(ConfigError, match=r"key in .*other\.pem' does not belong"):
+    with pytest.raises(ConfigError, match=r"other\.pem' does not belong"):
         server_context(certificate, issue("other.pem", key_type=trustme.KeyType.RSA))
     locked = tmp_path / "locked.pem"
     subprocess.run(["openssl", "pkey", "-in", key, "-aes256", "-passout", "pass:x", "-out", locked], check=True)
-    with pytest.raises(ConfigError, match=r"locked\.pem' is encrypted: write it without"):
+    with pytest.raises(ConfigError, match=r"locked\.pem' is encrypted.*openssl pkey"):
         server_context(certificate, locked)
