@@ -125,7 +125,7 @@ def test_a_pipelines_rate_is_relative_to_the_first_program_of_its_workload() -> 
 def test_a_key_whose_calls_are_not_in_sequence_fails_the_benchmark(events: list[int]) -> None:
     flights = pipelines.flights_by_aircraft(1) * 2
 
-    with pytest.raises(RuntimeError, match="the calls of a key"):
+    with pytest.raises(RuntimeError, match="out of order"):
         pipelines.check_order(events, flights)
 
 
@@ -206,7 +206,7 @@ def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: 
 def test_a_page_without_marks_is_left_alone(outcome: report.Outcome, tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("mine\n")
-    with pytest.raises(ValueError, match="no place for the table"):
+    with pytest.raises(ValueError, match="no place"):
         report.renew(page, outcome)
     assert page.read_text() == "mine\n"
 

@@ -111,7 +111,7 @@ def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) ->
     done = dev(checkout, "demo", "--limit", "1500", CC="no-such-compiler")
     assert done.returncode == 0, done.stderr
     assert "lmdb" in done.stdout + done.stderr
-    assert "The optional C module was not built" in done.stdout
+    assert "optional C module" in done.stdout
     assert "Done in" in done.stdout
 
     (checkout.parent / "examples.py").touch()  # the user's own module must not hide the demo

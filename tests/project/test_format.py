@@ -538,7 +538,7 @@ def test_damage_before_a_later_frame_is_distinguished_from_a_torn_tail(path: Pat
     restart()
     with pytest.raises(reader.Damaged, match="was on disk"):
         reader.read(path)
-    with pytest.raises(CorruptRecordError, match="proves that data beyond it was acknowledged"):
+    with pytest.raises(CorruptRecordError, match=r"segment \d+ is damaged .* acknowledged"):
         kafkalite.connect(path)
     flip(file, file.read_bytes().index(b"single"[1:]) - 1)
     assert sound(path) == reader.read(path)

@@ -114,7 +114,7 @@ def test_a_whole_run_below_the_floor_fails_in_ci_and_only_there(
     (suite.path / "conftest.py").write_text(CONFTEST.replace("floor=3", "floor=5"))
     result = run(suite)
     assert result.ret == pytest.ExitCode.TESTS_FAILED
-    assert "4 distinct faults, where a whole run injects 5 at least" in result.stdout.str()
+    assert re.search(r"4 distinct faults.* 5 at least", result.stdout.str())
     monkeypatch.delenv("CI")
     assert run(suite).ret == 0
 

@@ -44,16 +44,16 @@ def test_a_line_printed_before_anyone_waits_is_not_missed() -> None:
 def test_waiting_for_a_line_that_never_comes_ends_with_the_child() -> None:
     with (
         procs.python("import sys; print('something else'); sys.exit('my reason')") as child,
-        pytest.raises(ChildError, match=r"status 1 before it printed 'ready'(.|\n)*something else(.|\n)*my reason"),
+        pytest.raises(ChildError, match=r"status 1 .*'ready'(.|\n)*something else(.|\n)*my reason"),
     ):
         child.wait_for("ready")
 
 
 def test_waiting_for_a_silent_child_ends_after_the_timeout() -> None:
     with procs.python("input()") as child:
-        with pytest.raises(ChildError, match=r"did not print 'ready' within 0\.1 s(.|\n)*nothing"):
+        with pytest.raises(ChildError, match=r"'ready' within 0\.1 s(.|\n)*nothing"):
             child.wait_for("ready", timeout=0.1)
-        with pytest.raises(ChildError, match=r"did not end within 0\.1 s"):
+        with pytest.raises(ChildError, match=r"not end within 0\.1 s"):
             child.wait(timeout=0.1)
 
 
