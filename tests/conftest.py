@@ -129,6 +129,7 @@ CAPABILITIES = {
     "holes": Capability("holes in files", _punches_holes),
     "loopbacks": Capability("other loopback addresses than 127.0.0.1", _has_loopback_addresses),
     "tap": Capability("TAP network devices", lambda: Path("/dev/net/tun").exists()),
+    "fuse": Capability("FUSE", lambda: Path("/dev/fuse").exists()),
     "symlinks": Capability("symbolic links", _makes_symlinks),
 }
 IMPLIED_CAPABILITIES = {
