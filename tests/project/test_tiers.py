@@ -23,6 +23,7 @@ SUBJECTS = {
     "faults",
     "interactions",
     "platforms",
+    "power_cuts",
     "processes",
     "stress",
     "wine",
