@@ -10,7 +10,7 @@ seconds, and None waits forever.
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from kafkalite.common.operation import Cancellation, Operation
 from kafkalite.common.topic_state import TopicState, matching
@@ -791,7 +791,6 @@ class Admin(Protocol):
         """Delete all ACLs and disable authorization, so that every client may do everything."""
 
 
-@runtime_checkable
 class Backend(Protocol):
     """One handle on a store or a cluster. Threads may share it, and it works in a forked child."""
 

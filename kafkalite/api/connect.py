@@ -4,6 +4,7 @@ import os
 from contextlib import suppress
 from typing import Final, Unpack
 
+from kafkalite.api.handle import Handle
 from kafkalite.api.store import Store, given_store_settings
 from kafkalite.config import ConfigMapping, StoreSettings, resolved
 from kafkalite.errors import NotAStoreError, StoreNotFoundError, StorePermissionError
@@ -68,18 +69,21 @@ def connect(
         # Here `config` has the connection's settings, so no store setting is taken from it.
         store_settings = given_store_settings(durability, settings, None)
         connection_settings = resolved("cluster", {}, config)
-        return Store(open_remote(target, connection_settings, store_settings), read_only=read_only)
+        backend = open_remote(target, connection_settings, store_settings)
+        return Store(Handle(backend, read_only=read_only))
 
     store_settings = given_store_settings(durability, settings, config)
     if isinstance(target, str) and target == MEMORY:
-        return Store(open_local(None, store_settings))
+        return Store(Handle(open_local(None, store_settings), read_only=False))
 
     path = os.fspath(target)
     try:
-        return Store(open_local(path, store_settings, create=create, read_only=read_only), read_only=read_only)
+        backend = open_local(path, store_settings, create=create, read_only=read_only)
+        return Store(Handle(backend, read_only=read_only))
     except StorePermissionError as error:
         # The user may still be allowed to read the store. The handle then keeps the error's text, to explain why it
         # refuses writes. If reading fails too, the first error is raised.
         with suppress(StorePermissionError, NotAStoreError, StoreNotFoundError):
-            return Store(open_local(path, store_settings, read_only=True), read_only=read_only or str(error))
+            backend = open_local(path, store_settings, read_only=True)
+            return Store(Handle(backend, read_only=read_only or str(error)))
         raise

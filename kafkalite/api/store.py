@@ -66,7 +66,7 @@ def given_store_settings(
 
 
 @lifecycle.guarded(exempt=("location", "admin"))
-class Store(metaclass=AnswersHabits, built_from=Backend):
+class Store(metaclass=AnswersHabits, built_from=Handle):
     """An open store, returned by `kafkalite.connect`. It is a context manager, and is thread-safe.
 
     Stores that a process opens at the same path share one engine. A store keeps working in a forked child, and can be
@@ -76,10 +76,10 @@ class Store(metaclass=AnswersHabits, built_from=Backend):
     or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
     """
 
-    def __init__(self, backend: Backend, *, read_only: bool | str = False) -> None:
+    def __init__(self, handle: Handle) -> None:
         self._warns_if_leaked = True
-        self._backend = backend
-        self._handle = Handle(backend, read_only=read_only)
+        self._backend = handle.backend
+        self._handle = handle
         lifecycle.closed_at_exit.add(self)
 
     def __repr__(self) -> str:
@@ -756,7 +756,7 @@ def producer_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None)
 
 
 def _unpickled(opener: Callable[[], Backend], read_only: bool | str) -> Store:
-    store = Store(opener(), read_only=read_only)
+    store = Store(Handle(opener(), read_only=read_only))
     # The store may arrive inside another object, such as a `Topic`, whose user has no way to close it.
     store._warns_if_leaked = False
     return store

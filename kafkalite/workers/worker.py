@@ -33,6 +33,7 @@ from contextlib import (
 from functools import partial
 from typing import Any, Final
 
+from kafkalite.api.handle import Handle
 from kafkalite.api.store import Store
 from kafkalite.common import interception
 from kafkalite.errors import ConfigError
@@ -124,7 +125,7 @@ def _load_and_run(link: SupervisorLink, pickled_job: bytes, runner: asyncio.Runn
         job, interceptors = pickle.loads(pickled_job)  # noqa: S301  (as above)
     interception.adopt(interceptors)
 
-    with Store(job.connect()) as store:
+    with Store(Handle(job.connect(), read_only=False)) as store:
         worker = _Worker(store, job, link)
         if job.handling.is_async:
             worker.run_in(runner.get_loop())
