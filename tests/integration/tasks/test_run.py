@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.workers.timeouts import GRACE_SECONDS
 from tests.kit import procs
 from tests.kit.forks import until
 from tests.unit.tasks.kit import declare, errors_of
@@ -22,8 +21,12 @@ from tests.unit.tasks.kit import declare, errors_of
 SHOP = """
 import asyncio, ctypes, os, time
 from kafkalite.tasks import Tasks
+from kafkalite.workers import timeouts
 app = Tasks({target!r}, max_lost_workers=3)
 together = asyncio.Barrier(5)
+
+if "SHOP_SHORT_GRACE" in os.environ:
+    timeouts.GRACE_SECONDS = 1.0
 
 @app.task(takes_context=True, retries=1, backoff=0.2)
 def chain(context, left: int) -> int:
@@ -83,15 +86,19 @@ def pool(directory: Path, *options: str) -> procs.Child:
 
 
 @pytest.mark.parametrize("concurrency", ["1", pytest.param("3", marks=pytest.mark.full)])
-def test_a_burst_finishes_what_it_can_and_reports_the_rest(shop: Any, tmp_path: Path, concurrency: str) -> None:
+def test_a_burst_finishes_what_it_can_and_reports_the_rest(
+    shop: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, concurrency: str
+) -> None:
+    # A task that shares the worker in which `hang` holds the GIL cannot finish, so the kill waits for the whole grace
+    # period. That is a minute by default.
+    monkeypatch.setenv("SHOP_SHORT_GRACE", "1")
     hung = shop.hang.enqueue()
     crashed = shop.crash.enqueue()
     unknown = declare(shop.app, lambda: 1, queue_name="new").enqueue()
     shop.chain.enqueue(2)
     shop.chain.using(run_after=timedelta(days=1)).enqueue(0)
     with pool(tmp_path, "--burst", "-w", "2", "--concurrency", concurrency) as command:
-        # If another task shares the worker in which `hang` holds the GIL, the kill waits for the whole grace period.
-        command.succeed(timeout=GRACE_SECONDS + procs.PATIENCE_S)
+        command.succeed(timeout=2 * procs.PATIENCE_S)  # Each crash and each kill is followed by the start of a worker.
     log = "\n".join(command.complaints)
     assert shop.app.task_store.counts() == {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 3, "FAILED": 2}, log
     assert errors_of(hung)[-1] == "TaskTimeoutError"
