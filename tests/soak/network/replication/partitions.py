@@ -1,6 +1,6 @@
 """Three hosts with wrong clocks on a bad network, under conditional appends, lookups, tasks and purges.
 
-`test_network` runs this with the arguments FAULTS, SEED and, optionally, kinds of faults. Each fault stays in place
+`test_network` runs this with the arguments BUDGET_S, SEED and, optionally, kinds of faults. Each fault stays in place
 until both writers have appended again. A pause is the time between two acknowledgments of one writer, so it includes
 the time that the client needs to find the new leader. The hosts' logs have the same times as the list of faults.
 """
@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import kafkalite
+from tests.kit import budget
 from tests.kit.disk_search import search_store
 from tests.soak.network.replication import network
 from tests.soak.network.replication.application import KEPT, PERSONAL, Application, create_topics, event_of, events_of
@@ -29,6 +30,8 @@ MAX_SKEW_S = 300
 CLOCK_RATES = (0.95, 1.0, 1.05)
 SLOW_MEGABITS = 20
 MB = 1_000_000
+GROWTH_BYTES_PER_S = 20_000
+"""Space for events and results, which are never deleted."""
 
 
 class Link(NamedTuple):
@@ -170,9 +173,9 @@ KINDS = Counter(
 class Run:
     """The hosts, the clients and the faults so far."""
 
-    def __init__(self, count: int, seed: int) -> None:
+    def __init__(self, seconds: float, seed: int) -> None:
         self.draw = draw = random.Random(seed)
-        self.max_store_bytes = 48 * MB + count * MB // 5  # events and results are never deleted
+        self.max_store_bytes = 48 * MB + round(seconds * GROWTH_BYTES_PER_S)
         self.hosts = Hosts(clock_rates=dict(zip(NAMES, draw.sample(CLOCK_RATES, len(NAMES)), strict=True)))
         settings = {"segment_bytes": 1 << 20, "log_retention_check_interval_ms": 1000}
         with self.hosts.create_store(max_store_bytes=self.max_store_bytes, **settings) as store:
@@ -199,17 +202,20 @@ class Run:
         self.replicas.update(status["copies_in_sync"])
         return leader
 
-    def inject(self, kinds: Sequence[str]) -> None:
+    def inject(self, kinds: Iterator[str]) -> None:
         """One fault in ten begins before the hosts have recovered from the previous one."""
         is_in_sync = True
-        for number, kind in enumerate(kinds, 1):
-            print(f"{time.strftime('%H:%M:%S')} {number:3} ", end="")
+        kind = next(kinds, None)
+        while kind is not None:
+            print(f"{time.strftime('%H:%M:%S')} {len(self.pauses) + 1:3} ", end="")
             fault = Fault(self, kind, self._leader, is_in_sync=is_in_sync)
             try:
                 fault.inject()
             finally:
                 print(f"{fault.description} for {time.monotonic() - fault.begin:.1f} s", end="")
-            is_next_long = number == len(kinds) or kinds[number] in LINKS
+
+            kind = next(kinds, None)
+            is_next_long = kind is None or kind in LINKS
             if is_in_sync := self.draw.random() > 0.1 or is_next_long or not is_in_sync:
                 self._leader = self._recover()
             self._record_pause(fault)
@@ -287,12 +293,21 @@ def steps_of(store: kafkalite.Store) -> list[int]:
     return [int(record.value or b"") for record in store.topic("steps", create=False).read()]
 
 
-def main(count: int, seed: int, kinds: Sequence[str]) -> bool:
+def choose_kinds(kinds: Sequence[str], draw: random.Random, budget_s: int) -> Iterator[str]:
+    """Yield each kind once, and then shuffled rounds of `kinds` until the budget is spent."""
+    due = sorted(set(kinds))
+    draw.shuffle(due)
+    for _ in budget.rounds(budget_s, at_least=len(due)):
+        if not due:
+            due = draw.sample(kinds, len(kinds))
+        yield due.pop()
+
+
+def main(budget_s: int, seed: int, kinds: Sequence[str]) -> bool:
     """Return whether the run had no problem."""
-    run = Run(count, seed)
-    rounds = (run.draw.sample(kinds, len(kinds)) for _ in itertools.count())
+    run = Run(budget.seconds(budget_s), seed)
     try:
-        run.inject(list(itertools.islice(itertools.chain.from_iterable(rounds), count)))
+        run.inject(choose_kinds(kinds, run.draw, budget_s))
         run.finish()
         run.problems += itertools.islice(run.check(), 20)
     finally:

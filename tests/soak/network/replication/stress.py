@@ -2,7 +2,7 @@
 
 The clients are an idempotent and a transactional producer, two exactly-once processors, a consumer with `assign()`, a
 mirror, and a streaming SQL query on the mirror's copy. Their own histories are the reference. `test_faults` runs this
-with the arguments SECONDS and SEED.
+with the arguments BUDGET_S and SEED.
 """
 
 import random
@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import kafkalite
 from kafkalite.api.store import Store
+from tests.kit import budget
 from tests.soak.network.replication.clients import (
     CHECKED,
     KEYS,
@@ -26,6 +27,7 @@ from tests.soak.network.replication.hosts import KINDS, Fault, Hosts
 from tests.soak.network.replication.network import NAMES
 
 CATCH_UP_S = 60
+MIN_FAULTS = 6
 
 
 def create_store(hosts: Hosts) -> None:
@@ -127,7 +129,7 @@ def wait_for_consumer(hosts: Hosts, clients: Clients) -> None:
         time.sleep(0.2)
 
 
-def main(seconds: int, seed: int) -> bool:
+def main(budget_s: int, seed: int) -> bool:
     """Return whether the run had no problem."""
     hosts = Hosts()
     draw = random.Random(seed)
@@ -141,7 +143,8 @@ def main(seconds: int, seed: int) -> bool:
     report("start", hosts, clients)
 
     began = time.monotonic()
-    while (elapsed := time.monotonic() - began) < seconds:
+    for _ in budget.rounds(budget_s, at_least=MIN_FAULTS):
+        elapsed = time.monotonic() - began
         time.sleep(2)
         leader = hosts.leader()
         due = due or draw.sample(KINDS, len(KINDS))

@@ -6,7 +6,6 @@ the writers' logs show whether it has exactly what they were told.
 
 import json
 import multiprocessing
-import os
 import random
 import time
 from collections import Counter
@@ -16,16 +15,19 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from tests.kit import budget
+from tests.kit.manual_clock import until
 from tests.kit.replicas import replicas
 
 WRITERS = 8
 KEYS = 100
-KILLS = int(os.environ.get("KAFKALITE_LEADER_KILLS", "50"))
+BUDGET_S = 25
+MIN_KILLS = 3
 
 
-def write(url: str, number: int, log: Path, stop: Event) -> None:
+def write(url: str, number: int, log: Path, stop: Event, seed: int) -> None:
     """Append events until told to stop, and log the outcome of each attempt."""
-    draw = random.Random(number)
+    draw = random.Random(f"{seed} {number}")
     with kafkalite.connect(url) as store, log.open("w") as outcomes:
         events = store.topic("events", key=str, value=kafkalite.JSON)
         for attempt in range(2**62):
@@ -51,25 +53,29 @@ def test_each_keys_history_is_serial_and_has_each_acknowledged_event_once(tmp_pa
     context = multiprocessing.get_context("fork")
     draw = random.Random(seed)
     stop = context.Event()
+    kills = 0
     logs = [tmp_path / f"writer-{number}.jsonl" for number in range(WRITERS)]
     (directory := tmp_path / "hosts").mkdir()
     with replicas(directory) as hosts, kafkalite.connect(hosts.url) as store:
         events = store.topic("events", partitions=4, key_index=True, key=str, value=kafkalite.JSON)
         writers = [
-            context.Process(target=write, args=(hosts.url, *numbered_log, stop)) for numbered_log in enumerate(logs)
+            context.Process(target=write, args=(hosts.url, *numbered_log, stop, seed))
+            for numbered_log in enumerate(logs)
         ]
         for writer in writers:
             writer.start()
         try:
             while not all(log.exists() for log in logs):
                 time.sleep(0.1)
-            for _ in range(KILLS):
+            for _ in budget.rounds(BUDGET_S, at_least=MIN_KILLS):
                 leader = hosts.leader()
                 time.sleep(draw.uniform(0.1, 0.5))
                 hosts.kill(leader)
                 time.sleep(draw.uniform(0, 1))
                 hosts.start()
+                kills += 1
             hosts.leader()
+            until(lambda: all(events.get(f"key-{number}") for number in range(KEYS)), "each key has an event")
         finally:
             stop.set()
             for writer in writers:
@@ -84,7 +90,7 @@ def test_each_keys_history_is_serial_and_has_each_acknowledged_event_once(tmp_pa
     stored = {record.value["name"]: record.offset for record in records}
     outcomes = dict(json.loads(line) for log in logs for line in log.read_text().splitlines())
     kinds = Counter(outcome if isinstance(outcome, str) else "acknowledged" for outcome in outcomes.values())
-    print(f"{KILLS} leaders killed, {len(records)} events of {len(last)} keys, attempts: {dict(kinds)}")
+    print(f"{kills} leaders killed, {len(records)} events of {len(last)} keys, attempts: {dict(kinds)}")
     assert len(stored) == len(records), "an event was stored twice"
     known = {name: offset for name, offset in stored.items() if outcomes[name] != "unknown"}
     assert known == {name: outcome for name, outcome in outcomes.items() if isinstance(outcome, int)}

@@ -1,8 +1,7 @@
 """A cluster on a bad network stays correct and available; see `partitions`, `broken_copy` and `round_trips`.
 
-KAFKALITE_NETWORK_FAULTS sets the number of faults (100), KAFKALITE_NETWORK_KINDS limits them to some kinds, as in
-"bridge flapping", and KAFKALITE_COPY_MB sets the size of the store that is copied (2000). The bound on a pause is a
-promise of the product, and assumes that these tests have the machine to themselves.
+KAFKALITE_NETWORK_KINDS limits the faults to some kinds, as in "bridge flapping". The bound on a pause is a promise of
+the product, and assumes that its test has the machine to itself.
 """
 
 import os
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit import budget
 from tests.soak.network.replication.history import (
     Event,
     History,
@@ -22,18 +22,19 @@ from tests.soak.network.replication.history import (
 )
 from tests.soak.network.replication.network import NEEDS, run_isolated
 
-FAULTS = int(os.environ.get("KAFKALITE_NETWORK_FAULTS", "100"))
+BUDGET_S = 100
 KINDS = os.environ.get("KAFKALITE_NETWORK_KINDS", "").split()
-COPY_MB = int(os.environ.get("KAFKALITE_COPY_MB", "2000"))
+COPY_MB = budget.size(200, release=2000)
+"""In a much smaller store, the bytes that the breaks may waste would hide a copy that does not resume."""
 
 
 @pytest.mark.needs(*NEEDS)
-@pytest.mark.timeout(600 + 30 * FAULTS)
+@pytest.mark.timeout(900 + budget.seconds(BUDGET_S))
 def test_appends_resume_and_nothing_is_lost_repeated_or_stale(
     tmp_path: Path, seed: int, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with capfd.disabled():  # the report is printed even if the test passes
-        run_isolated("partitions", tmp_path, FAULTS, seed, *KINDS)
+        run_isolated("partitions", tmp_path, BUDGET_S, seed, *KINDS)
 
 
 @pytest.mark.needs(*NEEDS)

@@ -2,11 +2,9 @@
 
 Writers append 1, 2, 3 …, each only if it follows the previous one. So the register is linearizable if a read
 returns at least what was acknowledged or read before it began, and at most what was sent when it ended.
-KAFKALITE_REPLICA_STALLS sets the number of stalls (30).
 """
 
 import contextlib
-import os
 import random
 import signal
 import threading
@@ -22,10 +20,11 @@ import kafkalite
 from kafkalite.backup import restore
 from kafkalite.errors import NotEnoughReplicasError
 from kafkalite.network.replication.status import request_status
+from tests.kit import budget
 from tests.kit.manual_clock import until
 from tests.kit.replicas import NAMES, Replicas
 
-STALLS = int(os.environ.get("KAFKALITE_REPLICA_STALLS", "30"))
+BUDGET_S = 20
 KINDS = ("leader's disk", "follower's disk", "paused leader", "paused follower", "bucket", "bucket and leader")
 PROGRAM = ("-m", "tests.soak.network.replication.stalling_host")
 KEY = "key"
@@ -143,11 +142,12 @@ def values(path: Path) -> list[int | None]:
 
 
 @pytest.mark.needs("etcd")
-@pytest.mark.timeout(120 + 20 * STALLS)
+@pytest.mark.timeout(600 + budget.seconds(BUDGET_S))
 def test_lookups_are_linearizable(tmp_path: Path, seed: int, capfd: pytest.CaptureFixture[str]) -> None:
     url = (tmp_path / "bucket").as_uri()
     draw = random.Random(seed)
     stalls = Counter[str]()
+    first_kinds = draw.sample(KINDS, len(KINDS))
     hosts = Replicas(tmp_path, "--backup", url, "--backup-interval", "200ms", "--log-level", "info")
     hosts.program = lambda name: [*PROGRAM, str(tmp_path / name)]
 
@@ -155,9 +155,12 @@ def test_lookups_are_linearizable(tmp_path: Path, seed: int, capfd: pytest.Captu
         hosts.start()
         hosts.leader()
         register = Register(hosts.url)
-        while stalls.total() < STALLS and not register.problems:
-            stall(hosts, kind := draw.choice(KINDS), draw, register)
+        for _ in budget.rounds(BUDGET_S, at_least=len(KINDS)):
+            kind = first_kinds.pop() if first_kinds else draw.choice(KINDS)
+            stall(hosts, kind, draw, register)
             stalls[kind] += 1
+            if register.problems:
+                break
         leader = hosts.leader()
         register.stop()
         exit_codes = [hosts.wait(name, terminate=True) for name in sorted(NAMES, key=leader.__ne__)]
