@@ -14,6 +14,7 @@ import pytest
 import kafkalite
 from kafkalite.system.clock import Deadline
 from tests.integration.clients import workload
+from tests.kit import budget
 from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, function
 
@@ -21,7 +22,8 @@ pytest.importorskip("confluent_kafka")
 
 PARTITIONS: Final = 6
 PATIENCE_S: Final = 120
-CHANGES: Final = 30
+BUDGET_S: Final = 3
+MIN_CHANGES: Final = 12
 
 
 class Group:
@@ -99,7 +101,7 @@ def test_a_client_takes_over_from_an_embedded_member_that_is_killed(group: Group
 @pytest.mark.full
 def test_members_that_come_and_go_read_each_record_once(group: Group, seed: int) -> None:
     chance = random.Random(seed)
-    for _ in range(CHANGES):
+    for _ in budget.rounds(BUDGET_S, at_least=MIN_CHANGES):
         running = [child for _, child in group.members if child.is_running()]
         if len(running) > 1 and chance.random() < len(running) / 6:
             leaving = chance.choice(running)
@@ -131,7 +133,7 @@ def test_kills_miss_no_record(tmp_path: Path, seed: int) -> None:
         server = Child(command)
         try:
             running = [group.start(kind) for kind in ("client", "client", "embedded", "embedded")]
-            for _ in range(CHANGES):
+            for _ in budget.rounds(BUDGET_S, at_least=MIN_CHANGES):
                 for _ in range(chance.randrange(30)):
                     group.send()
                     time.sleep(0.02)

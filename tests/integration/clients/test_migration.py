@@ -14,11 +14,13 @@ import kafkalite
 from kafkalite.system.clock import Deadline
 from tests.integration.clients.migrating import GROUP, HEARTBEAT_MS
 from tests.integration.clients.workload import EVENTS, PAUSE_S
+from tests.kit import budget
 from tests.kit.procs import Child, function
 
 PARTITIONS: Final = 6
 PATIENCE_S: Final = 45
-CHANGES: Final = 30
+BUDGET_S: Final = 3
+MIN_CHANGES: Final = 12
 
 
 class Group:
@@ -162,11 +164,11 @@ def test_a_classic_member_that_was_replaced_cannot_commit(group: Group, kind: st
 
 
 @pytest.mark.full
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(300 + budget.seconds(BUDGET_S))
 @pytest.mark.parametrize("classic", [("eager", "kafka-python"), ("cooperative",)], ids=["eager", "cooperative"])
 def test_members_that_come_and_go_during_rebalances(group: Group, classic: tuple[str, ...], seed: int) -> None:
     chance = random.Random(seed)
-    for _ in range(CHANGES):
+    for _ in budget.rounds(BUDGET_S, at_least=MIN_CHANGES):
         if len(group.running) > 1 and chance.random() < len(group.running) / 5:
             group.stop(chance.choice(group.running))
         else:

@@ -1,11 +1,9 @@
 """Jepsen's rules for Kafka hold while a server, Kafka clients and embedded processes are killed, one after another.
 
 No acknowledged record is lost, no record is duplicated, no reader sees an aborted record, transactions are atomic,
-offsets only increase, and a copy has each record exactly once. `KAFKALITE_KILLS` sets how many processes are killed.
-The counts are printed.
+offsets only increase, and a copy has each record exactly once. The counts are printed.
 """
 
-import os
 import random
 import sys
 import time
@@ -19,12 +17,13 @@ import pytest
 import kafkalite
 from tests.integration.clients import workload
 from tests.integration.clients.workload import COPIES, EVENTS, PARTITIONS, PARTS
+from tests.kit import budget
 from tests.kit.ports import reserve_port
 from tests.kit.procs import Child, function
 
 pytest.importorskip("confluent_kafka")
 
-KILLS: Final = int(os.environ.get("KAFKALITE_KILLS", "100"))
+BUDGET_S: Final = 20
 PATIENCE_S: Final = 120
 MOMENT_S: Final = 0.5
 
@@ -73,10 +72,16 @@ class Processes:
         self.said.append((role, child.lines))
         self.complaints.update(line for line in child.complaints if "Error" in line)
 
-    def kill_any(self, chance: random.Random) -> None:
-        """Kill one of them a moment after it has begun to work."""
+    def victims(self, chance: random.Random) -> Iterator[str]:
+        """Yield each role once, and then random ones until the budget is spent: most often the server."""
         roles = list(self._roles)
-        role = chance.choices(roles, [3, *[1] * (len(roles) - 1)])[0]
+        weights = [3 if role == "server" else 1 for role in roles]
+        first_roles = chance.sample(roles, len(roles))
+        for _ in budget.rounds(BUDGET_S, at_least=len(roles)):
+            yield first_roles.pop() if first_roles else chance.choices(roles, weights)[0]
+
+    def kill_at_work(self, role: str, chance: random.Random) -> None:
+        """Kill a process a moment after it has begun to work."""
         ends = time.monotonic() + PATIENCE_S
         while not (self._running[role].lines or (role == "server" and self._running[role].complaints)):
             assert time.monotonic() < ends, f"{role} does nothing: {self._running[role].complaints[-20:]}"
@@ -155,15 +160,17 @@ def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
     path = tmp_path / "s.klite"
     chance = random.Random(seed)
     begin = time.monotonic()
+    kills = 0
     with kafkalite.connect(path) as store:
         for name in (EVENTS, COPIES):
             store.topic(name, partitions=PARTITIONS)
 
         processes = Processes(path)
         try:
-            for _ in range(KILLS):
+            for role in processes.victims(chance):
                 processes.start_absent()
-                processes.kill_any(chance)
+                processes.kill_at_work(role, chance)
+                kills += 1
 
             processes.start_absent()
             time.sleep(1)
@@ -184,6 +191,8 @@ def test_kills_break_no_rule(tmp_path: Path, seed: int) -> None:
         assert store.check().ok
 
     shown = ", ".join(f"{count:,} {what}" for what, count in counts.items())
-    print(f"{KILLS} kills in {time.monotonic() - begin:.0f} s: {shown}; {len(problems)} problems")
+    print(f"{kills} kills in {time.monotonic() - begin:.0f} s: {shown}; {len(problems)} problems")
     print(*processes.complaints.most_common(10), sep="\n")
     assert not problems, "\n".join(problems[:50])
+    assert counts["acknowledged"] > 0
+    assert counts["read"] > 0

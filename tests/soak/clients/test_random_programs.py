@@ -23,11 +23,12 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 import kafkalite
+from tests.kit import budget
 from tests.kit.manual_clock import until
 
-pytestmark = [pytest.mark.needs("java", "mvn"), pytest.mark.xdist_group("kafka"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.needs("java", "mvn"), pytest.mark.xdist_group("kafka")]
 
-PROGRAMS = 10
+BUDGET_S = 25
 STEPS = 40
 TIMEOUT = 60
 INTERVAL_MS = 300_000
@@ -364,11 +365,16 @@ def run_member(store: kafkalite.Store, member: kafkalite.ConsumerGroup[Any, Any]
     return Outcome(by_partition(records), commits, {name.partition: lag for name, lag in member.lag().items()})
 
 
-@pytest.mark.parametrize("number", range(PROGRAMS))
-def test_a_random_program_agrees_with_kafka(broker: str, tmp_path: Path, seed: int, number: int) -> None:
-    random = Random(seed)
+def run_program(random: Random, broker: str, path: Path) -> None:
     with ExitStack() as stack:
-        program = Program(stack, random, broker, tmp_path / "store.klite")
+        program = Program(stack, random, broker, path)
         steps: list[Callable[[], None]] = [program.write, program.read, program.run_group, program.delete_records]
         for step in random.choices(steps, weights=[8, 5, 6, 1], k=STEPS):
             step()
+
+
+@pytest.mark.timeout(900 + budget.seconds(BUDGET_S))
+def test_random_programs_agree_with_kafka(broker: str, tmp_path: Path, seed: int) -> None:
+    for number in budget.rounds(BUDGET_S, at_least=2):
+        print(f"program {number}")
+        run_program(Random(f"{seed} {number}"), broker, tmp_path / f"store-{number}.klite")

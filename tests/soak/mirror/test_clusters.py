@@ -13,7 +13,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 import kafkalite
 from kafkalite.mirror import Mirror, Status
 from tests.integration.mirror.kit import MIRROR, READ, WRITE
-from tests.kit import procs
+from tests.kit import budget, procs
 from tests.kit.apache_kafka import apache_kafka
 from tests.unit.mirror.kit import Rows, rows
 
@@ -87,7 +87,7 @@ def test_round_trip_with_kills(broker: str, tmp_path: Path, seed: int) -> None:
 
     with procs.python(WRITE, source, seed) as writer, procs.python(READ, source) as reader:
         writer.wait_for("ready")
-        for _ in range(10):
+        for _ in budget.rounds(4, at_least=3):
             with procs.python(MIRROR, source, cluster) as there, procs.python(MIRROR, cluster, back) as and_back:
                 for mirror in (there, and_back):
                     mirror.wait_for("")

@@ -13,13 +13,16 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, Resourc
 
 import kafkalite
 from kafkalite.mirror import Mirror
-from tests.kit import procs
+from tests.kit import budget, procs
 from tests.kit.apache_kafka import formatted, running
 from tests.kit.ports import reserve_port
 
 YEAR_MS = 365 * 86_400_000
 PARTITIONS = {"berlin": 2, "lima": 3}
-FAULTS = ["kill the broker", "kill a mirror", "pause the broker", "kill a mirror", "kill a mirror"] * 3
+FAULTS = ["kill the broker", "kill a mirror", "pause the broker", "kill a mirror", "kill a mirror"]
+ROUNDS = budget.size(1, release=3)
+LONG_OUTAGES_S = budget.size([75], release=[75, 130])
+"""Kafka aborts a transaction after 60 s."""
 WRITE = """
 import itertools, sys, time
 import kafkalite
@@ -101,8 +104,10 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
         before = description(bootstrap)
         mirrors = {site: start_mirror(site) for site in paths}
 
-        outages = [75, 130, *(draw.uniform(3, 15) for _ in range(4))]  # Kafka aborts a transaction after 60 s
-        for fault in FAULTS:
+        # Each round has two outages. The long ones come last.
+        short_outages_s = [draw.uniform(3, 15) for _ in range(2 * ROUNDS - len(LONG_OUTAGES_S))]
+        outages = [*LONG_OUTAGES_S, *short_outages_s]
+        for fault in FAULTS * ROUNDS:
             wait_for_records(mirrors.values())
             time.sleep(draw.random())
             if fault == "kill a mirror":
@@ -134,4 +139,4 @@ def test_two_gateways_into_one_topic(tmp_path: Path, seed: int) -> None:
         assert description(bootstrap) == before
 
     lines = sum(len((tmp_path / f"{site}.log").read_text().splitlines()) for site in paths)
-    print(f"{sum(expected.values())} records, {len(FAULTS)} faults, {lines} log lines")
+    print(f"{sum(expected.values())} records, {len(FAULTS) * ROUNDS} faults, {lines} log lines")
