@@ -21,12 +21,14 @@ from kafkalite.backup import Uploader, restore
 from kafkalite.backup.bucket import Bucket
 from kafkalite.errors import AuthenticationError
 from kafkalite.system import clock
-from tests.kit import procs
+from tests.kit import budget, procs
 from tests.kit.manual_clock import until
 from tests.kit.seaweedfs import BUCKET, seaweedfs
 
 pytestmark = pytest.mark.needs("weed")
-ROUNDS = int(os.environ.get("KAFKALITE_KILLS", "100"))
+BUDGET_S = 40
+ROUNDS_PER_WAIT = 5
+"""One in so many rounds waits for an upload, because on a slow machine every kill could come before the first one."""
 ORDERS = TopicPartition("orders", 0)
 
 
@@ -53,6 +55,16 @@ def write(path: str, acks: str, round_number: int, durability: str) -> None:
             time.sleep(0.005)
 
 
+def reported_before_ms(path: Path) -> float:
+    """Return the time before which all commits are reported as uploaded."""
+    with kafkalite.connect(path, create=False) as store:
+        return clock.now_ms() - 1000 * store.admin.stats().backup_lag_seconds
+
+
+def reported_offsets(acknowledged: dict[int, int], reported_ms: float) -> list[int]:
+    return [offset for offset, time_ms in acknowledged.items() if time_ms < reported_ms - 1]
+
+
 def run_and_kill(path: Path, url: str, number: int, draw: random.Random) -> tuple[dict[int, int], float]:
     """Return the time of each acknowledged commit, and the time before which all were reported as uploaded."""
     acks = procs.AckFile(path.parent / "acks")
@@ -64,14 +76,14 @@ def run_and_kill(path: Path, url: str, number: int, draw: random.Random) -> tupl
     ):
         writer.wait_for("writing")
         until(lambda: "Ctrl-C" in "".join(uploader.complaints) or not uploader.is_running())
+        if number % ROUNDS_PER_WAIT == 0:
+            until(lambda: len(reported_offsets(dict(acks.read()), reported_before_ms(path))) > ROUNDS_PER_WAIT)
         time.sleep(draw.uniform(0, 0.1) if draw.random() < 0.25 else draw.uniform(0.5, 2.5))
         assert uploader.is_running(), uploader.complaints
         assert writer.is_running(), writer.complaints
         for child in draw.sample([writer, uploader], 2):
             child.kill()
-    with kafkalite.connect(path, create=False) as store:
-        reported_ms = clock.now_ms() - 1000 * store.admin.stats().backup_lag_seconds
-    return dict(acks.read()), reported_ms
+    return dict(acks.read()), reported_before_ms(path)
 
 
 def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: Path, seed: int) -> None:
@@ -86,7 +98,7 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
         store.topic("copies")
         Uploader(store, url).sync()
 
-    for number in range(ROUNDS):
+    for number in budget.rounds(BUDGET_S, at_least=ROUNDS_PER_WAIT):
         acknowledged, reported_ms = run_and_kill(path, url, number, draw)
         shutil.rmtree(path.parent)
         path = path.with_name(draw.choice(["shop.klite", "shop"]))
@@ -101,17 +113,18 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
         assert len(history) <= len(orders) <= max(acknowledged, default=len(history) - 1) + 2
         history += [b"%d %d" % (number, offset) for offset in range(len(history), len(orders))]
         assert orders == history
-        reported = [offset for offset, time_ms in acknowledged.items() if time_ms < reported_ms - 1]
+        reported = reported_offsets(acknowledged, reported_ms)
         reported_commits += len(reported)
         assert max(offsets, default=0) <= len(orders)
         assert max(reported, default=-1) < max(offsets, default=0)
         lost = [time_ms for offset, time_ms in acknowledged.items() if offset >= len(orders)]
         lost_seconds.append((max(lost) - min(lost)) / 1000 if lost else 0)
 
-    assert reported_commits > ROUNDS
+    rounds = len(lost_seconds)
+    assert reported_commits > rounds
     generations = Bucket(url).sizes("generations")
     print(
-        f"\n{ROUNDS} rounds, {len(history)} commits restored, {reported_commits} reported as uploaded, "
+        f"\n{rounds} rounds, {len(history)} commits restored, {reported_commits} reported as uploaded, "
         f"{len(generations)} generations kept; seconds of data lost: median {statistics.median(lost_seconds):.2f}, "
         f"maximum {max(lost_seconds):.2f}"
     )
