@@ -53,6 +53,12 @@ def store(request: pytest.FixtureRequest, open_store: Any, tmp_path: Path) -> It
         yield remote
 
 
+served_only_for_releases = pytest.mark.parametrize(
+    "store", ["file", pytest.param("served", marks=pytest.mark.release)], indirect=True
+)
+"""For tests whose many cases differ only in what dlt does, whichever kind of store it uses."""
+
+
 def into(store: Store, folder: str = "local", name: str = "load", **options: Any) -> dlt.Pipeline:
     return dlt.pipeline(name, str(Path(folder).absolute()), destination=destination(store), **options)
 
@@ -224,6 +230,7 @@ def test_the_local_state_is_never_ahead_of_a_restored_or_new_store(open_store: A
     + [({"refresh": mode}, "cannot be refreshed") for mode in ("drop_data", "drop_resources", "drop_sources")]
     + [({"schema": dlt.Schema("other")}, "need a pipeline each")],
 )
+@served_only_for_releases
 def test_only_appends_are_accepted(store: Store, options: Any, message: str) -> None:
     into(store).run(numbers(1))
     with pytest.raises(PipelineStepFailed, match=message):
@@ -423,6 +430,7 @@ def lose_load(store: Store, topic: str, step: str = "_store_current_state") -> N
 
 @pytest.mark.parametrize("step", ["_store_current_state", pytest.param("_store_load", marks=pytest.mark.full)])
 @pytest.mark.parametrize("table", ["u", pytest.param("t", marks=pytest.mark.full)])
+@served_only_for_releases
 def test_a_later_load_of_another_topic_does_not_hide_a_lost_one(store: Store, step: str, table: str) -> None:
     for name in "tu":
         store.topic(name, value=JSON).append(name)
@@ -454,6 +462,7 @@ def run_export(store: Store, folder: str, name: str = "export", topic: str = "t"
 
 @pytest.mark.parametrize(("name", "topic"), [("export", "t"), ("export", "u"), ("other", "t")])
 @pytest.mark.parametrize("step", ["complete_load", "initialize_storage", "_store_load"])
+@served_only_for_releases
 def test_an_export_fails_while_another_one_loads(store: Store, step: str, name: str, topic: str) -> None:
     store.topic("t", value=JSON).append_many([0, 1, 2])
     store.topic("u", value=JSON).append(3)

@@ -14,6 +14,7 @@ import pytest
 
 import kafkalite
 from tests.integration.examples.recipes_kit import RECIPE, sweep
+from tests.kit import budget
 from tests.project.docs_kit import DOCS, blocks
 
 DAY_S = 86_400
@@ -145,12 +146,13 @@ load, steps = arm, []
 @pytest.mark.full
 def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
-    rounds = 8
+    rounds = 0
     size = 50
 
     with ledger(tmp_path) as bank:
         bank.events.append(bank.Deposited(10**6), key="buyer")
-        for first in range(1, rounds * size, size):
+        for _ in budget.rounds(3, at_least=3):
+            first = rounds * size + 1
             for amount in range(first, first + size):
                 code = bank.issue.enqueue("buyer", amount).id
                 for friend in chance.sample(["alice", "bob"], chance.randrange(3)):
@@ -161,6 +163,7 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
             run_workers(tmp_path, ("days=30", "days=0"), 3, KILLER)
             for unused in tmp_path.glob("*.kill"):
                 unused.unlink()
+            rounds += 1
 
         while bank.app.run_due(skip_delays=True):  # a burst does not wait for a step that had ten conflicts
             pass

@@ -180,13 +180,14 @@ def catch_up_and_compare(store: kafkalite.Store, path: Path, database: str) -> N
     compare("net", "n, ids", "SELECT count(*) AS n, sum(id) AS ids FROM orders")
 
 
+@pytest.mark.release
 @pytest.mark.needs("javac", "mvn", "psql")
 def test_tables_equal_postgres_after_twenty_kills(
-    tmp_path: Path, open_to_all: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, open_to_all: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Runners alternate between the file and the server. Only a kill in the middle of a backlog counts."""
     path = tmp_path / "shop.klite"
-    delays = random.Random(0)
+    delays = random.Random(seed)
     with postgres(open_to_all) as database, kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
 
         def customers(name: str) -> set[str]:

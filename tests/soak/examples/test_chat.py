@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.kit import chat_site
+from tests.kit import budget, chat_site
 from tests.kit.forks import until
 from tests.kit.procs import Child
 
-STREAMS = 50
+STREAMS = budget.size(10, release=50)
 ROUNDS = 3
 TASK_WORKER_KILLS = 2
 """After a third crash, a task runs alone. It would wait for the other tasks of its worker, which never end here."""
-RELOADS = 10
+RELOADS = STREAMS // 5
 MODEL = r"""
 import secrets
 from pathlib import Path

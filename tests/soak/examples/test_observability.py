@@ -8,7 +8,7 @@ from tests.integration.contrib.observability_kit import ancestry, check_sentry_e
 from tests.kit.environments import python_with
 
 
-@pytest.mark.parametrize("requirement", ["sentry-sdk==2.20.0", "sentry-sdk<3"])
+@pytest.mark.parametrize("requirement", ["sentry-sdk==2.20.0", pytest.param("sentry-sdk<3", marks=pytest.mark.release)])
 def test_version_2_of_sentry_gets_the_same_events(tmp_path: Path, requirement: str) -> None:
     python = python_with(tmp_path, requirement)
 

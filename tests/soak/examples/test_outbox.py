@@ -1,4 +1,4 @@
-"""`examples/outbox` relays each committed row once, and no other, although its two relays are killed 30 times.
+"""`examples/outbox` relays each committed row once, and no other, although its two relays are killed repeatedly.
 
 The reference is the database's table of orders. Each order must have one event and one task.
 """
@@ -10,7 +10,7 @@ import shutil
 import signal
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,12 +18,13 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
+from tests.kit import budget
 from tests.kit.manual_clock import until
 from tests.kit.postgres import postgres
 from tests.kit.procs import Child, python
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "outbox"
-KILLS = 30
+BUDGET_S = 4
 KILL_POINTS = ["after the store's commit", "in the store's commit", "before the database's commit"]
 RELAY = """
 import itertools, os, signal, sys
@@ -111,7 +112,7 @@ def query(shop: SimpleNamespace, sql: str) -> list[tuple]:
         return [tuple(row) for row in db.execute(sa.text(sql))]
 
 
-def relay_under_kills(shop: SimpleNamespace, rng: random.Random, kills: int) -> Customers:
+def relay_under_kills(shop: SimpleNamespace, rng: random.Random, rounds: Iterable[int]) -> Customers:
     """In each round, one relay kills itself at a chosen point, and then the other is killed wherever it is."""
     customers = Customers(shop, rng)
 
@@ -123,7 +124,8 @@ def relay_under_kills(shop: SimpleNamespace, rng: random.Random, kills: int) -> 
 
         until(has_exited)
 
-    for kill_point in itertools.islice(itertools.cycle(KILL_POINTS), kills // 2):
+    for number in rounds:
+        kill_point = KILL_POINTS[number % len(KILL_POINTS)]
         with python(RELAY, kill_point, rng.randint(1, 200)) as victim, python(RELAY, "nowhere") as rival:
             victim.wait_for("ready")
             rival.wait_for("ready")
@@ -150,7 +152,8 @@ def check_events(shop: SimpleNamespace) -> list[int]:
 
 
 def test_each_committed_row_is_relayed_once(shop: SimpleNamespace, seed: int, capsys) -> None:
-    customers = relay_under_kills(shop, random.Random(seed), KILLS)
+    rounds = budget.rounds(BUDGET_S, at_least=2 * len(KILL_POINTS))
+    customers = relay_under_kills(shop, random.Random(seed), rounds)
     shop.app.run_due()
 
     items = check_events(shop)
@@ -178,7 +181,7 @@ def test_canary_without_deduplication_rows_are_duplicated(shop: SimpleNamespace,
     source = Path("outbox.py")
     source.write_text(source.read_text().replace("tx.get(self.relayed, uuid) is None", "True"))
 
-    relay_under_kills(shop, random.Random(seed), kills=2)
+    relay_under_kills(shop, random.Random(seed), rounds=range(1))
 
     with pytest.raises(AssertionError, match="duplicated"):
         check_events(shop)

@@ -190,7 +190,7 @@ def test_the_guide_is_the_example_and_equals_duckdb(python: Path, expected: Resu
     assert run(python, "pipeline.py").stdout == first.stdout
 
 
-@pytest.mark.parametrize("state", ["kept", "deleted"])
+@pytest.mark.parametrize("state", [pytest.param("kept", marks=pytest.mark.release), "deleted"])
 def test_results_equal_duckdb_after_kills(state: str, python: Path, expected: Results, seed: int) -> None:
     rng = random.Random(seed)
     offsets = [0]
