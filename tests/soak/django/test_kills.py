@@ -1,4 +1,4 @@
-"""20,000 Django tasks with delays, priorities, failures and cancellations, while workers and the pool are killed."""
+"""Django tasks with delays, priorities, failures and cancellations, while workers and the pool are killed."""
 
 import contextlib
 import os
@@ -6,6 +6,7 @@ import random
 import signal
 import sys
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.integration.tasks.kit import check_counts, was_canceled_while_running
-from tests.kit import procs
+from tests.kit import budget, procs
 from tests.kit.forks import until
 from tests.unit.contrib.django_kit import configured, errors_of, tasks_setting, write_project
 
@@ -22,7 +23,9 @@ from kafkalite import RetryAfter
 from kafkalite.contrib.django import TaskCanceledError, WorkerLostError
 from tests.integration.contrib.django_actions import act
 
-KILLS = 50
+BUDGET_S = 15
+VICTIMS = {"worker": 2, "supervisor": 1, "all": 1}
+"""With their weights."""
 TASKS_PER_KILL = 400
 ACTIONS = {"return": 8000, "fail": 1000, "slow": 400, "retry": 300, "defer": 300, "long": 10, "crash once": 2}
 """With their weights."""
@@ -115,6 +118,27 @@ def checked_outcomes(
     return outcomes
 
 
+def has_lost_and_canceled_attempts(backend: Any) -> bool:
+    """Return whether a finished task has lost a worker, and whether one was canceled while it ran."""
+    states = list(backend.task_store.find("SUCCESSFUL", "FAILED"))
+    if not any(map(was_canceled_while_running, states)):
+        return False
+    return any(WorkerLostError in errors_of(backend.get_result(state.id)) for state in states)
+
+
+def choose_victims(backend: Any, rng: random.Random) -> Iterator[str]:
+    """Yield each kind of victim once, and then random ones until the budget is spent and each rare case is met."""
+    first_victims = rng.sample(list(VICTIMS), len(VICTIMS))
+
+    def choose() -> str:
+        return rng.choices(list(VICTIMS), list(VICTIMS.values()))[0]
+
+    for _ in budget.rounds(BUDGET_S, at_least=len(VICTIMS)):
+        yield first_victims.pop() if first_victims else choose()
+    while not has_lost_and_canceled_attempts(backend):
+        yield choose()
+
+
 @pytest.mark.needs("signals")
 def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
@@ -123,7 +147,7 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
     enqueued: list[Any] = []
     canceled: dict[str, datetime] = {}
     refused = 0
-    victims = rng.choices(["worker", "supervisor", "all"], [2, 1, 1], k=KILLS)
+    kills = Counter[str]()
 
     def enqueue(action: str, delay: float | None) -> None:
         task = act.using(
@@ -136,7 +160,8 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
         pool = Pool(tmp_path, starts)
         store = backend.task_store.store
         try:
-            for victim in victims:
+            for victim in choose_victims(backend, rng):
+                kills[victim] += 1
                 for action in rng.choices(list(ACTIONS), list(ACTIONS.values()), k=TASKS_PER_KILL):
                     enqueue(action, rng.uniform(0, 3) if rng.random() < 0.3 else None)
                     if rng.random() < 0.15:  # often the newest task, which a worker is about to start
@@ -177,5 +202,5 @@ def test_each_task_ends_in_exactly_one_final_status(tmp_path: Path, seed: int) -
         assert sizes == {queue.name: 0 for queue in queues}
         assert not list(store.topic("django.default.unfinished").items())
         assert store.check().ok
-    print(f"{len(enqueued)} tasks: {dict(outcomes)}, {refused} cancellations refused; killed: {dict(Counter(victims))}")
+    print(f"{len(enqueued)} tasks: {dict(outcomes)}, {refused} cancellations refused; killed: {dict(kills)}")
     assert min(outcomes["canceled"], outcomes["canceled while running"], outcomes["lost attempts"], refused) > 0

@@ -10,6 +10,7 @@ import socket
 import sys
 import textwrap
 import urllib.request
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -33,6 +34,8 @@ SERVERS = {
     "uwsgi, threads": "uwsgi --http-socket {address} --home {home} --wsgi-file wsgi.py -p 2 --master --threads 4",
     "uwsgi, lazy": "uwsgi --http-socket {address} --home {home} --wsgi-file wsgi.py -p 2 --master --lazy-apps",
 }
+SERVED = {"gunicorn", "gunicorn, gevent", "uwsgi, threads"}
+"""Without `--release`, these web servers use only a served store, and the others only a file."""
 
 
 @pytest.fixture
@@ -124,9 +127,16 @@ class Guide:
         )
 
 
+def servers_and_stores() -> Iterator[Any]:
+    for server in SERVERS:
+        usual_kind = "served" if server in SERVED else "file"
+        for kind in ("file", "served"):
+            marks = [] if kind == usual_kind else [pytest.mark.release]
+            yield pytest.param(server, kind, marks=marks)
+
+
 @pytest.mark.needs("gunicorn", "uwsgi")
-@pytest.mark.parametrize("kind", ["file", "served"])
-@pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.parametrize(("server", "kind"), list(servers_and_stores()))
 def test_the_examples_of_the_guide_run_unchanged(source: Path, tmp_path: Path, server: str, kind: str) -> None:  # noqa: PLR0915
     guide = Guide(source)
     modules = {

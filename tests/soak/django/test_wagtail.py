@@ -53,7 +53,9 @@ def cancel_at_random(tasks: TaskStore, publisher: procs.Child, rng: random.Rando
     return canceled
 
 
-@pytest.mark.parametrize(("atomic_requests", "workers"), [(False, "1"), (True, "1"), (False, "2")])
+@pytest.mark.parametrize(
+    ("atomic_requests", "workers"), [(False, "1"), (True, "1"), pytest.param(False, "2", marks=pytest.mark.release)]
+)
 def test_every_published_page_is_found_by_search(
     tmp_path: Path, atomic_requests: bool, workers: str, seed: int
 ) -> None:
