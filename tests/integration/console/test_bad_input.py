@@ -15,6 +15,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.formats.records.dead_letter import letter_headers
+from tests.kit import budget
 from tests.kit.lag import backlog
 from tests.kit.replicas import replicas
 
@@ -203,26 +204,28 @@ def test_10_000_partitions(browser: Browser, tmp_path: Path) -> None:
         assert backlog(store.admin.groups("readers")[0]) == 0
 
 
-def test_100_000_topics(browser: Browser, tmp_path: Path) -> None:
+def test_very_many_topics(browser: Browser, tmp_path: Path) -> None:
+    count = budget.size(20_000, release=100_000)
+    last = count - 1
     with kafkalite.connect(path := tmp_path / "shop.klite", durability="none") as store:
-        for number in range(100_000):
+        for number in range(count):
             store.topic(f"topic-{number:05}")
-        store.topic("topic-77777").append(b"tea")
+        store.topic("topic-17777").append(b"tea")
     with console(path, "--write") as url, bounded_page(browser, url, "topic") as page:
-        page.get_by_text("Page 1 of 2,000").wait_for()
+        page.get_by_text(f"Page 1 of {count // 50:,}").wait_for()
         click(page, "Records")
-        expect(page.locator("td.name").first).to_have_text("topic-77777")
-        enter(page, Find_a_topic="99999")
-        follow(page, "topic-99999")
+        expect(page.locator("td.name").first).to_have_text("topic-17777")
+        enter(page, Find_a_topic=str(last))
+        follow(page, f"topic-{last}")
         click(page, "Delete topic")
-        page.get_by_label("to confirm").fill("topic-99999")
+        page.get_by_label("to confirm").fill(f"topic-{last}")
         click(page, "Delete topic")
-        page.get_by_text("99,999 in total").wait_for()
+        page.get_by_text(f"{count - 1:,} in total").wait_for()
         visit(page, "#overview")
-        row(page, "topic-77777").wait_for()
+        row(page, "topic-17777").wait_for()
         visit(page, "#sql")
-        enter(page, Find_a_table="77777")
-        expect(page.locator("summary")).to_have_text(["topic-77777"])
+        enter(page, Find_a_table="17777")
+        expect(page.locator("summary")).to_have_text(["topic-17777"])
 
 
 @pytest.mark.needs("etcd")

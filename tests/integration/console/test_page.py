@@ -1,7 +1,7 @@
 """Every screen and action of the page, in Chromium: in each view on a file, and on a server and Apache Kafka.
 
-Expected values come from the flights file. The pictures of `docs/how-to/console.md` are taken here: `REWRITE=1` renews
-them.
+Only `--release` runs every test on every site. Expected values come from the flights file. The pictures of
+`docs/how-to/console.md` are taken here: `REWRITE=1` with `--release` renews them.
 """
 
 import contextlib
@@ -93,9 +93,19 @@ class Site:
 SITES = "file-light", "file-dark", "file-phone", "server-light", "kafka-light"
 
 
-@pytest.fixture(
-    scope="module", params=[pytest.param(site_name, marks=pytest.mark.xdist_group(site_name)) for site_name in SITES]
-)
+def on_sites(*names: str) -> pytest.MarkDecorator:
+    """Run a test on these sites, and with `--release` on all."""
+    assert set(names) <= set(SITES)
+    params = []
+    for name in SITES:
+        marks = [pytest.mark.xdist_group(name)]
+        if name not in names:
+            marks.append(pytest.mark.release)
+        params.append(pytest.param(name, marks=marks))
+    return pytest.mark.parametrize("site", params, indirect=True)
+
+
+@pytest.fixture(scope="module")
 def site(request: pytest.FixtureRequest, browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     backend, view = request.param.split("-")
     directory = tmp_path_factory.mktemp(request.param)
@@ -123,6 +133,7 @@ def clipboard(page: Page, label: str) -> str:
 # Records
 
 
+@on_sites("file-light", "kafka-light")
 def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
     to_honolulu = [value for value in values() if value["dest"] == "HNL"]
     with site.open() as page:
@@ -156,6 +167,7 @@ def test_a_search_shows_its_hits_and_survives_a_reload(site: Site) -> None:
         site.picture(page, "records")
 
 
+@on_sites("file-phone")
 def test_a_record_is_opened_copied_and_downloaded(site: Site) -> None:
     value, key, _ = next(flight for flight in flights() if flight[1] == b"N14228")
     with site.open("#topics/flights?key=N14228&from=oldest") as page:
@@ -186,6 +198,7 @@ def test_a_record_is_opened_copied_and_downloaded(site: Site) -> None:
         assert set(page.locator("td.partition").all_inner_texts()) == {"3"}
 
 
+@on_sites("server-light")
 def test_following_shows_new_records_that_match(site: Site) -> None:
     with site.open("#topics/departures?text=JFK") as page:
         click(page, "Follow live")
@@ -198,6 +211,7 @@ def test_following_shows_new_records_that_match(site: Site) -> None:
 # Topics
 
 
+@on_sites("file-phone", "kafka-light")
 def test_the_tabs_of_a_topic(site: Site) -> None:
     ends = site.store.topic("flights").end_offsets()
     with site.open() as page:
@@ -247,6 +261,7 @@ def test_the_tabs_of_a_topic(site: Site) -> None:
             expect(page.locator("td.key")).to_have_text([(key or b"").decode() for _, key, _ in flights()[:3]])
 
 
+@on_sites("file-phone")
 def test_a_topic_is_created_and_written(site: Site) -> None:
     store = site.store
     with site.open(refusals=[400, 400]) as page:
@@ -282,6 +297,7 @@ def test_a_topic_is_created_and_written(site: Site) -> None:
         page.get_by_text("2 records.").wait_for()
 
 
+@on_sites("server-light")
 def test_a_topic_is_altered(site: Site) -> None:
     runways = site.store.topic("runways", partitions=2, retention_ms=30 * 86_400_000, max_message_bytes=2048)
     with site.open("#topics/runways", refusals=[400]) as page:
@@ -315,6 +331,7 @@ def test_a_topic_is_altered(site: Site) -> None:
         expect(page.locator("tbody tr")).to_have_count(5)
 
 
+@on_sites("file-light")
 def test_a_topic_is_deleted_after_its_name_is_typed(site: Site) -> None:
     store = site.store
     store.topic("taxis", partitions=5).append(b"N14228")
@@ -336,6 +353,7 @@ def test_a_topic_is_deleted_after_its_name_is_typed(site: Site) -> None:
         assert "taxis" not in store.topics()
 
 
+@on_sites("server-light")
 def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
     retries = site.store.topic("retries", value=kafkalite.JSON)
     with site.open("#topics/flights.failed") as page:
@@ -367,6 +385,7 @@ def test_dead_letters_are_inspected_and_resent_once(site: Site) -> None:
     assert Counter(str(record.value) for record in retries.read()) == Counter(map(str, canceled))
 
 
+@on_sites("file-phone")
 def test_a_dead_letter_shows_its_time_and_traceback(site: Site) -> None:
     traceback = 'Traceback (most recent call last):\n  File "<b>.py", line 1, in <module>\nKeyError: 7'
     headers = {"_dlq.errors.message": b"KeyError: 7", "_dlq.errors.traceback": traceback.encode()}
@@ -378,6 +397,7 @@ def test_a_dead_letter_shows_its_time_and_traceback(site: Site) -> None:
     site.store.delete_topic("mails.failed")
 
 
+@on_sites("file-light")
 def test_a_topic_says_that_it_deletes_finished_jobs(site: Site) -> None:
     with site.open("#topics/flights") as page:
         page.get_by_text("Retention").wait_for()
@@ -395,6 +415,7 @@ def test_a_topic_says_that_it_deletes_finished_jobs(site: Site) -> None:
 # Groups
 
 
+@on_sites("file-phone", "kafka-light")
 def test_offsets_are_reset_after_a_preview(site: Site) -> None:
     def committed() -> dict[int, int | None]:
         return {
@@ -450,6 +471,7 @@ def test_offsets_are_reset_after_a_preview(site: Site) -> None:
 # Schemas, queries and the overview
 
 
+@on_sites("file-light")
 def test_two_versions_of_a_schema_are_compared(site: Site) -> None:
     with site.open("#topics/delays") as page:
         expect(page.locator("td.value").first).to_contain_text('"origin":')
@@ -477,6 +499,7 @@ def test_two_versions_of_a_schema_are_compared(site: Site) -> None:
         ]
 
 
+@on_sites("server-light")
 def test_persistent_queries_show_their_lag_and_errors(site: Site) -> None:
     with site.open("#queries") as page:
         expect(row(page, "by_origin")).to_contain_text("27,004")
@@ -493,6 +516,7 @@ def test_persistent_queries_show_their_lag_and_errors(site: Site) -> None:
     assert [query["name"] for query in site.store.sql("SHOW QUERIES")] == ["by_origin", "codes"]
 
 
+@on_sites("file-light", "server-light", "kafka-light")
 def test_the_overview(site: Site) -> None:
     with site.open("#overview") as page:
         if site.backend == "kafka":
@@ -513,6 +537,7 @@ def test_the_overview(site: Site) -> None:
 # SQL
 
 
+@on_sites("file-phone")
 def test_a_chart_has_one_series_per_group(site: Site) -> None:
     with site.open("#sql") as page:
         page.locator("summary", has_text=re.compile("^flights$")).click()
@@ -548,6 +573,7 @@ def test_a_chart_has_one_series_per_group(site: Site) -> None:
         page.get_by_role("alert").get_by_text("nothing").wait_for()
 
 
+@on_sites("file-light")
 def test_the_default_plot_fits_the_result(site: Site) -> None:
     window = "count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY) GROUP BY origin EMIT"
     with site.open("#sql") as page:
@@ -583,6 +609,7 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
         site.picture(page, "sql-groups")
 
 
+@on_sites("server-light")
 def test_a_live_result_updates_in_place(site: Site) -> None:
     counts = Counter(value["origin"] for value in values())
     with site.open("#sql") as page:
@@ -603,6 +630,7 @@ def test_a_live_result_updates_in_place(site: Site) -> None:
         page.get_by_text("Stopped. 3 rows.").wait_for()
 
 
+@on_sites("file-light")
 def test_a_statement_that_writes_asks_first(site: Site) -> None:
     site.store.topic("drafts").append(b"{}")
     with site.open("#sql") as page:
@@ -670,6 +698,7 @@ def test_nothing_misleads(browser: Browser, tmp_path: Path) -> None:
             until(lambda: count_pieces() == pieces)  # noqa: B023
 
 
+@on_sites("file-phone")
 def test_failed_tasks_show_their_tracebacks_and_can_be_retried(site: Site) -> None:
     with site.open("#tasks") as page, contextlib.closing(Tasks(site.store.location)) as app:
         page.get_by_text("This store has no tasks").wait_for()
@@ -700,6 +729,7 @@ def test_failed_tasks_show_their_tracebacks_and_can_be_retried(site: Site) -> No
         assert results[79].state.is_canceled
 
 
+@on_sites("server-light")
 def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: Site) -> None:
     if site.backend == "kafka":
         pytest.skip("tasks need a kafkalite store")
