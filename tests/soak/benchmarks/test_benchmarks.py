@@ -8,6 +8,8 @@ import pytest
 import kafkalite
 from tests.benchmarks import everyday, jobs, lone, overview, pipelines, queues, replicas, report, summary
 
+pytestmark = pytest.mark.release
+
 
 @pytest.mark.needs("etcd")
 def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) -> None:

@@ -30,14 +30,14 @@ LARGE = "duckdb pyarrow numpy grpc_tools confluent_kafka obstore cryptography ri
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("layout", ["onefile", "onedir"])
-def test_a_build_works_and_never_starts_the_application_again(tmp_path: Path, layout: str) -> None:
+@pytest.mark.parametrize("bundle", [pytest.param("onefile", marks=pytest.mark.release), "onedir"])
+def test_a_build_works_and_never_starts_the_application_again(tmp_path: Path, bundle: str) -> None:
     pytest.importorskip("PyInstaller")
     shutil.copy(packaged_application.__file__, tmp_path)
     (tmp_path / "shop.py").write_text(MAIN)
-    has_extras = layout == "onedir"
+    has_extras = bundle == "onedir"
     excluded = [f"--exclude-module={module}" for module in f"{UNUSED} {'' if has_extras else LARGE}".split()]
-    subprocess.run([sys.executable, "-m", "PyInstaller", f"--{layout}", *excluded, "shop.py"], cwd=tmp_path, check=True)
+    subprocess.run([sys.executable, "-m", "PyInstaller", f"--{bundle}", *excluded, "shop.py"], cwd=tmp_path, check=True)
     program = tmp_path / "dist" / ("shop/shop" if has_extras else "shop")
 
     def run(mode: str) -> dict[str, str]:

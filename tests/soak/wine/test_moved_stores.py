@@ -27,8 +27,15 @@ store.close()
 """
 
 
-@pytest.mark.parametrize("ending", ["closed", "killed"])
-@pytest.mark.parametrize("is_copied", [False, True])
+@pytest.mark.parametrize(
+    ("ending", "is_copied"),
+    [
+        ("closed", False),
+        ("killed", True),
+        pytest.param("closed", True, marks=pytest.mark.release),
+        pytest.param("killed", False, marks=pytest.mark.release),
+    ],
+)
 def test_each_platform_continues_the_store_of_the_other(path: Path, ending: str, is_copied: bool) -> None:
     home = path.parent / "0"
     home.mkdir()
