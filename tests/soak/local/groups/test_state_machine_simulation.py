@@ -1,8 +1,6 @@
 """Soak tests that extend `tests/unit/local/groups/test_state_machine_simulation.py`."""
 
-import time
-
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.unit.local.groups.simulation import EVERY_ENTRY, World
 from tests.unit.local.groups.state_machine_simulation_kit import EVENTS, SEEDS
 
@@ -21,9 +19,6 @@ def test_random_events_reach_every_transition() -> None:
 
 
 def test_long_simulation(seed: int) -> None:
-    """KAFKALITE_LONG_SECONDS says for how long."""
-    end = time.monotonic() + LONG_SECONDS
-    while time.monotonic() < end:
-        seed += 1
-        print(f"group simulation: seed {seed}")
-        World(seed).run(EVENTS * 4)
+    for number in budget.rounds(5, at_least=3):
+        print(f"group simulation: seed {seed + number}")
+        World(seed + number).run(EVENTS * 4)

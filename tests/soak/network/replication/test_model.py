@@ -1,14 +1,20 @@
 """The rules of the replication model hold in many more simulated clusters."""
 
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.unit.network.replication.model_kit import harm, stalls
 
 
-def test_rules_hold() -> None:
-    assert harm("", round(300 * LONG_SECONDS)) == ""
+def test_rules_hold(seed: int) -> None:
+    for number in budget.rounds(15, at_least=200):
+        assert harm("", 1, first_seed=seed + number) == ""
 
 
-def test_appends_resume() -> None:
-    required, stalled = stalls("", round(100 * LONG_SECONDS))
-    print(f"appends had to resume in {required} worlds")
-    assert not stalled
+def test_appends_resume(seed: int) -> None:
+    required_total = 0
+    for number in budget.rounds(10, at_least=100):
+        required, stalled = stalls("", 1, first_seed=seed + number)
+        assert not stalled, f"in the world of seed {seed + number}"
+        required_total += required
+
+    print(f"appends had to resume in {required_total} worlds")
+    assert required_total > 0

@@ -4,14 +4,13 @@ import resource
 import selectors
 import statistics
 import sys
-import time
 from pathlib import Path
 
 import kafkalite
 from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.network.protocol.apis.fetch import FETCH
 from kafkalite.network.protocol.apis.produce import PRODUCE
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.kit.apache_kafka import running
 from tests.kit.ports import reserve_port
 from tests.kit.wire_client import WireClient
@@ -20,6 +19,9 @@ from tests.unit.network.server.kit import BY_NAME, fetch_request, produce_reques
 IDLE = 1000
 BUSY = 100
 SAMPLES = 12
+SAMPLE_S = 0.5
+MIN_POLLS = 200
+"""For each sample. A poll returns at least one answer, so the shares can be compared on a slow machine too."""
 MAX_GROWTH_MB = 4
 
 
@@ -62,8 +64,7 @@ def test_busy_clients_beside_many_idle_ones_get_equal_shares_in_the_same_memory(
 
         memory = []
         for _ in range(SAMPLES):
-            ends = time.monotonic() + LONG_SECONDS / SAMPLES
-            while time.monotonic() < ends:
+            for _ in budget.rounds(SAMPLE_S, at_least=MIN_POLLS):
                 for key, _ in selector.select(1):
                     key.data.answer()
                     key.data.ask()

@@ -4,14 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.unit.storage.cleaner.cleaning_histories_kit import small_segments, tell
 
 __all__ = ["small_segments"]  # fixtures
 
 
 def test_cleaned_stores_match_the_model_for_many_histories(
-    path: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    for seed in range(100, 100 + round(LONG_SECONDS)):
-        tell(path.with_stem(f"s{seed}"), seed, monkeypatch, 100)
+    for number in budget.rounds(8, at_least=3):
+        print(f"history of seed {seed + number}")
+        tell(path.with_stem(f"s{number}"), seed + number, monkeypatch, 100)

@@ -1,7 +1,6 @@
 """Soak tests that extend `tests/unit/storage/index/test_checkpoint.py`."""
 
 import random
-import time
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.local.groups import admin
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import index
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.unit.storage.index.checkpoint_kit import Recoveries, cut, recoveries, rows, take
 
 __all__ = ["recoveries"]  # fixtures
@@ -63,9 +62,8 @@ def test_recovery_restores_the_store_after_any_history(
     path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, seed: int
 ) -> None:
     draw = random.Random(seed)
-    end = time.monotonic() + LONG_SECONDS / 10
     store = kafkalite.connect(path)
-    while time.monotonic() < end:
+    for _ in budget.rounds(3, at_least=20):
         for _ in range(draw.randrange(60)):
             random_step(store, draw)
         expected = rows_without_timestamps(store)

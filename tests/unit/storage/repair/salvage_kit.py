@@ -2,6 +2,7 @@
 
 import random
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -189,8 +190,8 @@ def damage_and_repair(twin: Twin, place: Path, chance: random.Random) -> None:
     assert_repaired(twin, path, kept, report)
 
 
-def go_through(twin: Twin, tmp_path: Path, seed: int, count: int) -> None:
-    for number in range(count):
+def go_through(twin: Twin, tmp_path: Path, seed: int, rounds: Iterable[int]) -> None:
+    for number in rounds:
         print(f"\nseed {seed}, number {number}")
         try:
             damage_and_repair(twin, tmp_path / str(number), random.Random(f"{seed} {number}"))

@@ -26,7 +26,7 @@ __all__ = ["twin"]  # fixtures
 
 
 def test_after_random_damage_every_undamaged_batch_is_in_its_place(twin: Twin, tmp_path: Path) -> None:
-    go_through(twin, tmp_path, 1, 40)
+    go_through(twin, tmp_path, 1, range(40))
 
 
 @pytest.mark.parametrize("broken", ["search", "fillers", "claims"])
