@@ -84,13 +84,15 @@ def run(program: Program, path: Path, closes_at: Line | None = None) -> set[Line
     return lines
 
 
-def close_at_each(program: Program, path: Path, is_wanted: Callable[[Line], bool]) -> None:
+def lines_of(program: Program, path: Path) -> list[Line]:
+    """Return the lines of kafkalite that a program runs."""
     run(program, path)  # for its imports
-    lines = sorted(filter(is_wanted, run(program, path)))
-    assert lines
-    for line in lines:
-        try:
-            run(program, path, line)
-        except BaseException as error:
-            error.add_note(f"the store was closed at {line}")
-            raise
+    return sorted(run(program, path))
+
+
+def close_at(program: Program, path: Path, line: Line) -> None:
+    try:
+        run(program, path, line)
+    except BaseException as error:
+        error.add_note(f"the store was closed at {line}")
+        raise

@@ -247,11 +247,11 @@ class Crowd:
         self.stops += 1
 
 
-def turmoil(crowd: Crowd, chance: random.Random, events: int, pause_s: float) -> Counter[str]:
-    """So many joins, leaves, kills and stops, among at least two members that stay."""
+def turmoil(crowd: Crowd, chance: random.Random, rounds: Iterable[int], pause_s: float) -> Counter[str]:
+    """A join, leave, kill or stop in each round, among at least two members that stay."""
     threads: dict[int, int] = {}
     done: Counter[str] = Counter()
-    for _ in range(events):
+    for _ in rounds:
         others = sorted(number for number in crowd.running if number > 1)
         what = chance.choice(["join", "leave", "kill", "stop"]) if len(others) > 1 else "join"
         if len(others) > 4:
@@ -272,7 +272,9 @@ def turmoil(crowd: Crowd, chance: random.Random, events: int, pause_s: float) ->
     return done
 
 
-def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, events: int, pause_s: float) -> None:
+def run_turmoil(
+    fork: Fork, board: Board, scratch: Path, chance: random.Random, rounds: Iterable[int], pause_s: float
+) -> None:
     path = scratch / "store"
     log = scratch / "handled"
     produced = scratch / "produced"
@@ -286,7 +288,7 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
     quiet = now_us()
     time.sleep(max(1.0, pause_s * 10))
     start = now_us()
-    done = turmoil(crowd, chance, events, pause_s)
+    done = turmoil(crowd, chance, rounds, pause_s)
     end = now_us()
 
     board[STOPS] = 1
@@ -302,7 +304,7 @@ def run_turmoil(fork: Fork, board: Board, scratch: Path, chance: random.Random, 
     assert_in_order(lines)
     owners = replayed(path)
     print(
-        f"{events} events {dict(done)}: {len(lines)} records handled, {repeats} repeats of {crowd.kills} members "
+        f"{done.total()} events {dict(done)}: {len(lines)} records handled, {repeats} repeats of {crowd.kills} members "
         f"killed, {len(owners.members)} members, {owners.changes} changes of assignments, no partition owned twice"
     )
 

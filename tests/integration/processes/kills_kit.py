@@ -2,6 +2,7 @@
 
 import random
 import time
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -46,20 +47,27 @@ class Hunt:
         self._born = 0
         self._progress = dict.fromkeys(range(FIRST_FOLLOWER, FIRST_FOLLOWER + FOLLOWERS), (0, time.monotonic()))
 
-    def run(self, kills: int) -> None:
+    def run(self, rounds: Iterable[int]) -> int:
+        """Kill one writer in each round. Return the number of rounds."""
         victims = {slot: self._new(slot) for slot in range(WRITERS)}
         killed = 0
-        while killed < kills:
+        for _, slot in zip(rounds, self._due_slots(victims), strict=False):
+            victims[slot].child.kill()
+            victims[slot].child.close()  # or each later child inherits its descriptors
+            killed += 1
+            victims[slot] = self._new(slot)
+
+        for victim in victims.values():
+            victim.child.kill()
+        return killed
+
+    def _due_slots(self, victims: dict[int, Victim]) -> Iterator[int]:
+        while True:
             time.sleep(0.001)
             self._watch()
             for slot, victim in victims.items():
                 if victim.is_due(self._board[slot]):
-                    victim.child.kill()
-                    victim.child.close()  # or each later child inherits its descriptors
-                    killed += 1
-                    victims[slot] = self._new(slot)
-        for victim in victims.values():
-            victim.child.kill()
+                    yield slot
 
     def _new(self, slot: int) -> Victim:
         """One in three is killed at any moment, its opening included, the others once they have committed."""
@@ -80,11 +88,13 @@ class Hunt:
                 assert now - since < STALL_S, f"a follower stands at {seen} records for {STALL_S} s: it stalls"
 
 
-def hunt(fork: Fork, board: Board, path: Path, directory: Path, *, durability: str, seed: int, kills: int) -> None:
+def hunt(
+    fork: Fork, board: Board, path: Path, directory: Path, *, durability: str, seed: int, rounds: Iterable[int]
+) -> None:
     """Kill writers while followers read; then prove that nothing acknowledged is missing."""
     history.create(path, durability=durability, segment_bytes=512 * 1024)
     followers = [fork(history.follow, path, board, FIRST_FOLLOWER + number) for number in range(FOLLOWERS)]
-    Hunt(fork, board, path, directory, seed).run(kills)
+    kills = Hunt(fork, board, path, directory, seed).run(rounds)
     fork(history.stop_followers, path).result()
     seen = [follower.result() for follower in followers]
     proof = fork(history.prove, path, list(history.ack_paths(directory))).result()

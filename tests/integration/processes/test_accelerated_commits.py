@@ -14,7 +14,7 @@ import pytest
 import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.store import engine_of
-from tests.kit import procs, random_commits
+from tests.kit import budget, procs, random_commits
 from tests.unit.storage import kit
 
 pytestmark = pytest.mark.needs("accelerator")
@@ -33,9 +33,9 @@ def count_up(path: str) -> None:
 
 
 @pytest.mark.parametrize("durability", ["commit", "none"])
-@pytest.mark.parametrize("kills", [4, pytest.param(60, marks=pytest.mark.full)])
+@pytest.mark.parametrize("budget_s", [0, pytest.param(5, marks=pytest.mark.full)])
 def test_processes_with_and_without_c_share_a_store_under_kills(
-    path: Path, seed: int, durability: Any, kills: int
+    path: Path, seed: int, durability: Any, budget_s: int
 ) -> None:
     chance = random.Random(seed)
     acknowledged = []
@@ -47,12 +47,12 @@ def test_processes_with_and_without_c_share_a_store_under_kills(
             return stack.enter_context(procs.function(f"{__name__}:count_up", str(path), env=environment))
 
         writers = [start(number) for number in range(3)]
-        for number in range(3, 3 + kills):
+        for number in budget.rounds(budget_s, at_least=4):
             writers[0].wait_for("stored")
             time.sleep(chance.random() / 10)
             writers[0].kill()
             acknowledged += writers.pop(0).lines[1:]
-            writers.append(start(number))
+            writers.append(start(3 + number))
         stack.close()
         records = list(topic.read())
         stored = {
@@ -142,7 +142,7 @@ def print_leaked(path: str, calls: int) -> None:
     print(random_commits.leaked(Path(path), calls))
 
 
-@pytest.mark.parametrize("calls", [20_000, pytest.param(1_000_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("calls", [20_000, pytest.param(1_000_000, marks=pytest.mark.release)])
 def test_commits_leak_no_memory_or_reference(tmp_path: Path, calls: int) -> None:
     """The counts are those of the whole process, so the threads and garbage of earlier tests must not be in it."""
     with procs.function(f"{__name__}:print_leaked", tmp_path / "s.klite", calls) as child:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.processes.close_anywhere_kit import Program, close_at_each, copy, iterate, produce, share
+from tests.integration.processes.close_anywhere_kit import Program, close_at, copy, iterate, lines_of, produce, share
 
 
 @pytest.mark.parametrize(
@@ -19,4 +19,9 @@ from tests.integration.processes.close_anywhere_kit import Program, close_at_eac
     ],
 )
 def test_close_at_each_line_of_one_function(tmp_path: Path, program: Program, function: str) -> None:
-    close_at_each(program, tmp_path / "s.klite", lambda line: line[1] == function)
+    path = tmp_path / "s.klite"
+    lines = [line for line in lines_of(program, path) if line[1] == function]
+    assert lines
+
+    for line in lines:
+        close_at(program, path, line)

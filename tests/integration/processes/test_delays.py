@@ -75,7 +75,7 @@ print(next(jobs.read(until=None)).value.decode(), flush=True)
         until(lambda: child.lines == ["job"])
 
 
-@pytest.mark.parametrize(("count", "seconds"), [(3000, 2), pytest.param(100_000, 60, marks=pytest.mark.full)])
+@pytest.mark.parametrize(("count", "seconds"), [(3000, 2), pytest.param(100_000, 60, marks=pytest.mark.release)])
 def test_no_job_is_early_or_lost_while_workers_are_killed(tmp_path: Path, seed: int, count: int, seconds: int) -> None:
     """Only the workers have the store open, so the kills also hit deliveries. With `-s`, this prints the lateness."""
     draw = random.Random(seed)

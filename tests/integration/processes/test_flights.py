@@ -136,10 +136,10 @@ def test_all_flights_come_out_of_a_copy_taken_of_a_store_whose_writer_was_killed
 
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_all_flights_come_out_after_their_writers_were_killed(
-    fork: Fork, board: Board, place: Path, flights: Flights, expected: str, durability: str
+    fork: Fork, board: Board, place: Path, flights: Flights, expected: str, durability: str, seed: int
 ) -> None:
     """One writer after another is killed after a few chunks; each resumes where the last one was cut off."""
-    draw = random.Random(2013)
+    draw = random.Random(seed)
     fork(write, place, Flights("none", []), durability=durability, segment_bytes=512 * 1024).result()
     most = len(flights.rows) // CHUNK // KILLS
     for _ in range(KILLS):

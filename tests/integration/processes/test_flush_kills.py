@@ -141,12 +141,13 @@ def append_until_dead(path: Path, acks: Path, writer: int, step: int) -> None:
 
 @pytest.mark.full
 def test_killed_at_every_step_among_others_who_share_the_flush(
-    fork: Fork, board: Board, store: Path, tmp_path: Path
+    fork: Fork, board: Board, store: Path, tmp_path: Path, seed: int
 ) -> None:
     others = [
-        fork(history.write_for_ever, store, writer, tmp_path / f"acks-{writer}", board, writer, 7) for writer in (1, 2)
+        fork(history.write_for_ever, store, writer, tmp_path / f"acks-{writer}", board, writer, seed)
+        for writer in (1, 2)
     ]
-    steps = random.Random(11).sample(range(1, 200), 40)
+    steps = random.Random(seed).sample(range(1, 200), 40)
     for writer, step in enumerate(steps, 3):
         seen = board[1], board[2]
         victim = fork(append_until_dead, store, tmp_path / f"acks-{writer}", writer, step)

@@ -67,7 +67,7 @@ class Tail:
 
 @pytest.mark.full
 def test_members_come_and_go_while_producers_run(fork: Fork, board: Board, scratch: Path, seed: int) -> None:
-    run_turmoil(fork, board, scratch, random.Random(seed), 40, 0.1)
+    run_turmoil(fork, board, scratch, random.Random(seed), range(40), 0.1)
 
 
 def takeovers(fork: Fork, board: Board, scratch: Path, kills: int) -> list[float]:
@@ -127,7 +127,7 @@ def test_in_flight_records_of_a_killed_member_are_redelivered(fork: Fork, board:
     show_takeovers(takeovers(fork, board, scratch, 10))
 
 
-@pytest.mark.full
+@pytest.mark.release
 def test_a_hundred_members_are_killed(fork: Fork, board: Board, scratch: Path) -> None:
     show_takeovers(takeovers(fork, board, scratch, 100))
 

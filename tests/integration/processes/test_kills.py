@@ -14,9 +14,9 @@ from tests.kit.forks import Board, Forked, until
 @pytest.mark.full
 @pytest.mark.parametrize("durability", ["commit", "none"])
 def test_writers_killed_while_readers_follow(
-    fork: Fork, board: Board, place: Path, tmp_path: Path, durability: str
+    fork: Fork, board: Board, place: Path, tmp_path: Path, durability: str, seed: int
 ) -> None:
-    hunt(fork, board, place, tmp_path, durability=durability, seed=20130101, kills=KILLS)
+    hunt(fork, board, place, tmp_path, durability=durability, seed=seed, rounds=range(KILLS))
 
 
 def kill_after(child: Forked, board: Board, commits: int) -> None:
@@ -25,14 +25,14 @@ def kill_after(child: Forked, board: Board, commits: int) -> None:
 
 
 def test_writers_killed_when_nobody_else_has_the_store_open(
-    fork: Fork, board: Board, place: Path, tmp_path: Path
+    fork: Fork, board: Board, place: Path, tmp_path: Path, seed: int
 ) -> None:
     """Each next one is alone, meets what the last one left, and continues from there."""
-    draw = random.Random(3)
+    draw = random.Random(seed)
     history.create(place, segment_bytes=512 * 1024)
     for writer in range(1, 61):
         board[0] = 0
-        child = fork(history.write_for_ever, place, writer, tmp_path / f"acks-{writer}", board, 0, 3)
+        child = fork(history.write_for_ever, place, writer, tmp_path / f"acks-{writer}", board, 0, seed)
         kill_after(child, board, draw.randint(0, 6))
     proof = fork(history.prove, place, list(history.ack_paths(tmp_path))).result()
     assert proof.acknowledged >= 60

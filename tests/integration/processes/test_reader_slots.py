@@ -12,7 +12,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import UnknownTopicError
 from tests.conftest import OpenStore
 from tests.integration.processes.conftest import Fork
-from tests.kit import procs
+from tests.kit import budget, procs
 from tests.kit.forks import Board, until
 
 FORK_AND_EXIT = """
@@ -92,9 +92,9 @@ def read_on_request(path: Path, board: Board) -> None:
         time.sleep(0.0002)
 
 
-@pytest.mark.parametrize("suspensions", [100, pytest.param(3000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("budget_s", [0, pytest.param(2, marks=pytest.mark.full)])
 def test_a_suspended_reader_blocks_no_other_reader(
-    fork: Fork, board: Board, place: Path, seed: int, suspensions: int
+    fork: Fork, board: Board, place: Path, seed: int, budget_s: int
 ) -> None:
     with kafkalite.connect(place) as store:
         store.topic("t", key_index=True).append(b"value", key=b"key")
@@ -104,7 +104,7 @@ def test_a_suspended_reader_blocks_no_other_reader(
     until(lambda: board[0] and board[2], "both readers")
 
     draw = random.Random(seed)
-    for _ in range(suspensions):
+    for _ in budget.rounds(budget_s, at_least=100):
         time.sleep(draw.uniform(0.0002, 0.001))
         busy_reader.stop()
         board[1] += 1

@@ -111,9 +111,10 @@ def test_killed_at_every_step_the_output_equals_the_serial_result(fork: Fork, sc
 def test_two_processes_killed_at_random_leave_each_result_exactly_once(
     fork: Fork,
     scratch: Path,
+    seed: int,
 ) -> None:
     path = scratch / "store"
-    chance = random.Random(5)
+    chance = random.Random(seed)
     count = 150
     fork(fill, path, 4, count).result()
     workers = [fork(pipeline, path, at_a_time=2, until_end=False) for _ in range(2)]

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import kafkalite
 from tests.integration.processes import abuse, history
 from tests.integration.processes.conftest import Fork
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.kit.forks import Board, Forked
 from tests.kit.procs import AckFile
 
@@ -175,14 +175,14 @@ def _places(notes: Path, what: str) -> Iterator[tuple[int, ...]]:
 
 
 def test_random_abuse_loses_nothing_repeats_nothing_and_hangs_nowhere(scratch: Path, fork: Fork, seed: int) -> None:
-    """KAFKALITE_LONG_SECONDS says for how long."""
     arenas = [Arena(fork, scratch / name, seed) for name in ("store", "store.klite")]
     chance = random.Random(seed)
     began = time.monotonic()
     proofs: list[Forked] = []
     memory: list[list[int]] = []
 
-    while (now := time.monotonic() - began) < LONG_SECONDS:
+    for _ in budget.rounds(10, at_least=50):
+        now = time.monotonic() - began
         time.sleep(chance.random() / 5)
         for arena in arenas:
             arena.harm()

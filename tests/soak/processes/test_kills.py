@@ -6,7 +6,7 @@ import pytest
 
 from tests.integration.processes.conftest import Fork
 from tests.integration.processes.kills_kit import KILLS, hunt
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 from tests.kit.forks import Board
 
 
@@ -14,4 +14,5 @@ from tests.kit.forks import Board
 def test_writers_killed_for_a_long_time(
     fork: Fork, board: Board, place: Path, tmp_path: Path, durability: str, seed: int
 ) -> None:
-    hunt(fork, board, place, tmp_path, durability=durability, seed=seed, kills=round(LONG_SECONDS / 4 * KILLS))
+    rounds = budget.rounds(3, at_least=KILLS)
+    hunt(fork, board, place, tmp_path, durability=durability, seed=seed, rounds=rounds)
