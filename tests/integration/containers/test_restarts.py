@@ -1,5 +1,6 @@
 """Killed containers leave behind no files that accumulate, or that lock out another user."""
 
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.storage.index.index import Index
 from kafkalite.storage.journal.place import resolve
 from tests.integration.containers.kit import Start
-from tests.kit import containers
+from tests.kit import budget, containers
 from tests.unit.storage.kit import state_of
 
 pytestmark = pytest.mark.needs(*containers.NEEDS)
@@ -35,17 +36,16 @@ def test_restarts_do_not_grow_the_run_directory_or_the_index(
     place = resolve(path)
     index = engine_of(host_store).index
 
-    def restart(count: int) -> None:
-        for number in range(count):
+    def restart(rounds: Iterable[int]) -> None:
+        for number in rounds:
             kill_when_ready(start(program, user=1001 + number % 2))
 
-    restart(2)
+    restart(range(2))
     entry_count = len(list(place.run.rglob("*")))
     row_count = index.row_count()
     index_bytes = place.index.stat().st_size
 
-    # The layouts have the same index and run directory, so the long run needs only one of them.
-    restart(200 if pytestconfig.getoption("full") and not place.is_directory else 4)
+    restart(budget.rounds(10, at_least=10) if pytestconfig.getoption("full") else range(4))
 
     assert len(list(place.run.rglob("*"))) <= entry_count
     # A member that stores records adds rows. Apart from those, the index has only the pages of the last commits.

@@ -7,6 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.system import disk
+from tests.kit import budget
 from tests.kit.procs import function
 
 MIB = 1 << 20
@@ -14,7 +15,7 @@ MIB = 1 << 20
 
 @pytest.mark.parametrize("name", ["store", pytest.param("store.klite", marks=pytest.mark.needs("holes"))])
 def test_disk_use_is_bounded_under_retention(tmp_path: Path, name: str, pytestconfig: pytest.Config) -> None:
-    rounds = 50 if pytestconfig.getoption("full") else 6
+    rounds = budget.size(15, release=50) if pytestconfig.getoption("full") else 6
     used = []
     with kafkalite.connect(tmp_path / name, segment_bytes=MIB, durability="none") as store:
         topic = store.topic("expiring", retention_bytes=2 * MIB)

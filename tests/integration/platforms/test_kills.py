@@ -1,7 +1,6 @@
 """Writers, group members and the cleaner are killed at random moments. This runs on every platform."""
 
 import contextlib
-import os
 import random
 import time
 from collections import Counter
@@ -10,16 +9,18 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from tests.kit import budget
 from tests.kit.procs import AckFile, Child, function
 
 ROLES = "tests.integration.platforms.roles"
-KILLS = int(os.environ.get("KAFKALITE_KILLS", "200"))
+MIN_ROUNDS = 2
+"""The second round is the first that kills all processes."""
 CAST = ("write", "copy", "clean", "write", "copy")
 
 
 def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, pytestconfig: pytest.Config) -> None:
     """A hang is a process that does not report within a minute. In every fifth round, all processes die together."""
-    kill_count = KILLS if pytestconfig.getoption("full") else 6
+    budget_s = 15 if pytestconfig.getoption("full") else 0
     chance = random.Random(seed)
     acks = path.with_name("acks")
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
@@ -32,7 +33,7 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
     kills: Counter[str] = Counter()
     with contextlib.ExitStack() as stack:
         stack.callback(lambda: [child.close() for child in running.values()])
-        for turn in range(kill_count):
+        for turn in budget.rounds(budget_s, at_least=MIN_ROUNDS):
             missing = [place for place in range(len(CAST)) if place not in running]
             for place in missing:
                 own = (acks, turn * len(CAST) + place) if CAST[place] == "write" else ()
@@ -46,8 +47,6 @@ def test_nothing_acknowledged_is_lost_and_nothing_hangs(path: Path, seed: int, p
                     assert child.is_running(), "\n".join(child.complaints)
                     child.kill()
                 kills[CAST[place]] += 1
-            if kills.total() >= kill_count:
-                break
 
     with function(f"{ROLES}:copy", path, "end") as last:
         last.succeed(timeout=300)

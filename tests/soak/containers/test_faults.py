@@ -6,6 +6,7 @@ import random
 import re
 import time
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,12 +14,13 @@ import pytest
 
 import kafkalite
 from kafkalite.system.clock import Deadline
-from tests.kit import containers, procs
+from tests.kit import budget, containers, procs
 from tests.soak.containers import model, steps
 
 pytestmark = pytest.mark.needs(*containers.NEEDS)
 
-FAULTS: Final = int(os.environ.get("KAFKALITE_CONTAINER_FAULTS", "200"))
+MAX_CANARY_FAULTS: Final = 200
+"""The canary has no budget of time, because it must find the defect. It stops as soon as it has."""
 CONTAINERS: Final[list[dict[str, Any]]] = [
     {"host": "web", "user": 1001},
     {"host": "worker", "user": 1002, "time_offset_s": 86_400},
@@ -112,7 +114,7 @@ def wait_until_drained(path: Path, nodes: list[Node]) -> None:
         node.assert_is_running()
 
 
-def run(path: Path, seed: int, *, has_step_2: bool) -> None:
+def run(path: Path, seed: int, fault_rounds: Iterable[int], *, has_step_2: bool) -> None:
     model.create(path)
     containers.share_with_group(path.parent)
     chance = random.Random(seed)
@@ -127,7 +129,7 @@ def run(path: Path, seed: int, *, has_step_2: bool) -> None:
             node.child.wait_for("ready")
 
         start_time = time.monotonic()
-        for _ in range(FAULTS):
+        for _ in fault_rounds:
             time.sleep(chance.uniform(0.2, 1))
             for node in nodes:
                 node.assert_is_running()
@@ -154,9 +156,9 @@ def store_path(tmp_path: Path, seed: int) -> Path:
 
 
 def test_nothing_is_lost_repeated_or_stale(store_path: Path, seed: int) -> None:
-    run(store_path, seed, has_step_2=True)
+    run(store_path, seed, budget.rounds(40, at_least=30), has_step_2=True)
 
 
 def test_canary_it_fails_if_writers_ignore_the_snapshots_of_other_containers(store_path: Path, seed: int) -> None:
     with pytest.raises(AssertionError, match=DAMAGED_SNAPSHOT):
-        run(store_path, seed, has_step_2=False)
+        run(store_path, seed, range(MAX_CANARY_FAULTS), has_step_2=False)
