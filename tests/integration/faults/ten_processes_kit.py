@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import kafkalite
 from tests.integration.faults.client import TOPICS, Client, live
-from tests.kit import LONG_SECONDS
 from tests.kit.forks import PATIENCE_S, Board, Forked
 from tests.kit.history import Name, load, log_name, name_of
 from tests.kit.ledger import LEDGER
@@ -20,6 +19,7 @@ from tests.kit.serial import Verdict, judge
 CLIENTS: Final = 10
 TICK_S: Final = 0.02
 MAX_STOP_S: Final = 0.4
+MIN_SIGNALS: Final = 50
 
 
 @dataclass
@@ -58,11 +58,11 @@ class Crowd:
         self._progress = (0, time.monotonic())
         self.statistics = Statistics()
 
-    def run(self, seconds: float) -> None:
-        """For so long; in the end nobody is alive."""
+    def run(self, seconds: float, min_signals: int) -> None:
+        """Run for so long, and until it has sent `min_signals` kills and as many stops. Then kill all clients."""
         end = time.monotonic() + seconds
         try:
-            while time.monotonic() < end:
+            while time.monotonic() < end or min(self.statistics.kills, self.statistics.stops) < min_signals:
                 for slot in range(CLIENTS):
                     self._tend(slot)
                 self._disturb()
@@ -165,13 +165,13 @@ def proof(path: Path, histories: Path) -> tuple[Verdict, list[str], list[Mapping
 
 
 def run(
-    kind: type[Client], path: Path, scratch: Path, seed: int, seconds: float, pause_s: float
+    kind: type[Client], path: Path, scratch: Path, seed: int, seconds: float, pause_s: float, min_signals: int = 0
 ) -> tuple[Statistics, Verdict, list[str]]:
     """Let the crowd live for so long; returns statistics, verdict and what the store's check complains of."""
     histories = scratch / "histories"
     histories.mkdir()
     crowd = Crowd(kind, path, histories, seed, pause_s)
-    crowd.run(seconds)
+    crowd.run(seconds, min_signals)
     judging = Forked(proof, path, histories)
     try:
         verdict, problems, faults = judging.result(10 * (PATIENCE_S + seconds))
@@ -186,7 +186,7 @@ def run(
 
 def hold(path: Path, scratch: Path, seed: int, seconds: float, *, pause_s: float = 0.01) -> tuple[Statistics, Verdict]:
     """Run the crowd, and hold the store to what it told everybody."""
-    statistics, verdict, problems = run(Client, path, scratch, seed, LONG_SECONDS, pause_s)
+    statistics, verdict, problems = run(Client, path, scratch, seed, seconds, pause_s, MIN_SIGNALS)
     LEDGER.acknowledged(verdict.acknowledged)
     LEDGER.lost(verdict.counts["lost"])
     LEDGER.torn(verdict.counts["torn"])

@@ -159,7 +159,7 @@ def test_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     check_end_to_end(truth)
 
 
-@pytest.mark.full
+@pytest.mark.release
 @pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
 def test_every_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     truth = small_store.make(path, killed=killed)

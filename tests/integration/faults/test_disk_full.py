@@ -151,8 +151,8 @@ def run_at_every_level(tmp_path: Path, name: str, durability: str) -> list[str]:
     [
         ("s.klite", "commit"),
         ("s", "none"),
-        pytest.param("s", "commit", marks=pytest.mark.full),
-        pytest.param("s.klite", "none", marks=pytest.mark.full),
+        pytest.param("s", "commit", marks=pytest.mark.release),
+        pytest.param("s.klite", "none", marks=pytest.mark.release),
     ],
 )
 def test_a_full_disk_at_every_level(tmp_path: Path, name: str, durability: str) -> None:

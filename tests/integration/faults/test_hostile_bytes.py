@@ -1,7 +1,7 @@
 """Hostile input to decoders and files raises a kafkalite error, in bounded memory and time.
 
 The inputs are arbitrary bytes, mutated valid bytes, absurd lengths and counts, unbounded nesting, and compressed
-payloads whose declared or actual size is huge. The examples are the same in each run; the soak tier tries new ones.
+payloads whose declared or actual size is huge. The soak tier tries more examples.
 """
 
 import itertools
@@ -38,7 +38,7 @@ from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS
 
 FAULT_CLASS = "hostile input"
-QUICK = settings(derandomize=True, max_examples=120, database=None, suppress_health_check=list(HealthCheck))
+QUICK = settings(max_examples=120, database=None, suppress_health_check=list(HealthCheck))
 
 
 @pytest.mark.parametrize("name", DECODERS)

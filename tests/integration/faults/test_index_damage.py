@@ -14,7 +14,7 @@ import pytest
 import kafkalite
 from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
-from tests.kit import damage, small_store
+from tests.kit import budget, damage, small_store
 from tests.kit.forked_child import ForkedChild, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, Image, Truth, files_of
@@ -110,7 +110,7 @@ def test_a_damaged_index_of_a_closed_store(path: Path, tmp_path: Path) -> None:
 @pytest.mark.full
 def test_more_damages_of_the_index(path: Path, tmp_path: Path, seed: int) -> None:
     truth = small_store.make(path)
-    assert harmed(truth, tmp_path / "vault", seed, 5 * DAMAGES) == []
+    assert harmed(truth, tmp_path / "vault", seed, budget.size(DAMAGES, release=5 * DAMAGES)) == []
 
 
 def test_stale_index(path: Path, tmp_path: Path) -> None:

@@ -167,10 +167,10 @@ def compare(run: Run, promised: list[int], found: list[list[bytes | None]]) -> N
         assert values == run.values[number][: len(values)]
 
 
-def test_a_cut_at_every_write_of_a_bulk_load(workshop: Path) -> None:
+def test_a_cut_at_every_write_of_a_bulk_load(workshop: Path, seed: int) -> None:
     run = recorded(workshop / "machine", list(read_flights(limit=6_000).rows))
     known = set()
-    for cut in cuts(run, 1, torn_fates=6):
+    for cut in cuts(run, seed, torn_fates=6):
         key = (cut.key(), tuple(run.promised(cut.moment)))
         if key not in known:
             known.add(key)
@@ -179,7 +179,7 @@ def test_a_cut_at_every_write_of_a_bulk_load(workshop: Path) -> None:
     assert len(known) > 2 * len([change for change in run.machine.changes if change.kind == "write"])
 
 
-@pytest.mark.full
+@pytest.mark.release
 def test_a_cut_at_every_write_of_all_january(workshop: Path, seed: int) -> None:
     run = recorded(workshop / "machine", list(read_flights().rows))
     for cut in cuts(run, seed, torn_fates=6):

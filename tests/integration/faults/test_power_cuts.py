@@ -51,15 +51,24 @@ def seed_of(*parts: object) -> int:
     return zlib.crc32(repr(parts).encode())
 
 
-@pytest.mark.parametrize(("layout", "durability"), KINDS)
+@pytest.mark.parametrize(
+    ("layout", "durability"),
+    [
+        ("s.klite", "commit"),
+        ("s", "commit"),
+        # Without --release, the soak tier tries a random share of these cuts.
+        pytest.param("s", "interval", marks=pytest.mark.release),
+        pytest.param("s.klite", "none", marks=pytest.mark.release),
+    ],
+)
 @pytest.mark.parametrize("story", STORIES)
 def test_power_cut_after_any_change_keeps_acknowledged_records(
-    workshop: Path, story: str, layout: str, durability: str
+    workshop: Path, story: str, layout: str, durability: str, seed: int
 ) -> None:
     recording = told(story, layout, durability, workshop)
     judge = RecoveryChecker(f"{story} {layout} {durability}", workshop / "place")
     torn_fates = 2 if durability == "commit" else 4  # more is waiting to be flushed
-    judge.judge_all(recording, cuts(recording, seed_of(story, layout, durability), torn_fates))
+    judge.judge_all(recording, cuts(recording, seed, torn_fates))
     assert judge.complaints == []
     assert judge.judged >= 40
 
@@ -78,11 +87,11 @@ def test_a_power_cut_after_a_purge_brings_nothing_back(workshop: Path, layout: s
 
 @pytest.mark.full
 @pytest.mark.parametrize("layout", ["a/b/c/s.klite", "a/b/s"])
-def test_power_cut_during_creation_in_new_directories(workshop: Path, layout: str) -> None:
+def test_power_cut_during_creation_in_new_directories(workshop: Path, layout: str, seed: int) -> None:
     """Each of them is a name that has to be on the disk."""
     recording = told("topics", layout, "commit", workshop)
     judge = RecoveryChecker(f"creation {layout}", workshop / "place")
-    judge.judge_all(recording, cuts(recording, seed_of(layout), torn_fates=8))
+    judge.judge_all(recording, cuts(recording, seed, torn_fates=8))
     assert judge.complaints == []
 
 
@@ -177,12 +186,11 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("story", ["commit", "roll", "close and open", "reuse"])
 def test_a_second_cut_during_recovery_loses_nothing_either(
-    workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str
+    workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str, seed: int
 ) -> None:
     monkeypatch.setattr(LEDGER, "fault_class", "recovery faults")
     for durability in ("commit", "none"):
         recording = told(story, layout, durability, workshop)
-        seed = seed_of(story, layout, durability, "again")
         cut = random.Random(seed).choice(list(cuts(recording, seed)))
         judge = RecoveryChecker(f"recovery of {story} {layout} {durability}", workshop / "place")
         cut_again(judge, recording, cut, seed, depth=2)

@@ -45,7 +45,7 @@ def expected() -> Callable[[int], Outcome]:
     return known.__getitem__
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], pytest.param(SEEDS[1], marks=pytest.mark.release)])
 @pytest.mark.parametrize("name", WORLDS)
 def test_results_do_not_depend_on_settings(
     expected: Callable[[int], Outcome], scratch: Path, name: str, seed: int

@@ -4,13 +4,14 @@
 handles, and a producer that buffers its records. It adds reads of every form, altered settings, handles of deleted
 topics, read-only stores, opened copies, and crashes with records in flight.
 
-It is derandomized here. The soak tier runs it with more seeds, and prints the seed of each round.
+The soak tier runs it with more seeds, and prints the seed of each round.
 """
 
 import shutil
 from collections.abc import Callable
 from typing import Any, Final
 
+import hypothesis
 import pytest
 from hypothesis import Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
@@ -35,9 +36,9 @@ QUICK: Final = settings(QUIET, stateful_step_count=50, derandomize=True, phases=
 
 @pytest.mark.full
 @pytest.mark.parametrize(("layout", "durability"), PLACES)
-def test_public_api_matches_the_model(layout: str, durability: str) -> None:
-    run_settings = settings(QUICK, max_examples=40)
-    run_state_machine_as_test(machine_of(layout, durability), settings=run_settings)
+def test_public_api_matches_the_model(layout: str, durability: str, seed: int) -> None:
+    machine = hypothesis.seed(seed)(machine_of(layout, durability))
+    run_state_machine_as_test(machine, settings=settings(QUICK, max_examples=40))
 
 
 def test_producer_sending_by_name_finds_a_recreated_topic() -> None:

@@ -5,7 +5,7 @@ suspend themselves at a disk operation that is chosen when they start. Others ge
 A suspended client is soon resumed, and one that exits or is killed is replaced. Finally, another process checks the
 store, reads all of it, and verifies all histories together (`tests.kit.serial`).
 
-The soak tier runs it for KAFKALITE_LONG_SECONDS, and prints its seed and its counts.
+The soak tier runs it on the disk, and prints its seed and its counts.
 """
 
 from pathlib import Path
@@ -14,24 +14,23 @@ from typing import Final
 import pytest
 
 from tests.integration.faults.client import Client, Forgetful, Halving, Impatient, Losing, TooEarly
-from tests.integration.faults.ten_processes_kit import create, hold, run
+from tests.integration.faults.ten_processes_kit import MIN_SIGNALS, create, hold, run
+from tests.kit import budget
 from tests.kit.ledger import LEDGER
 
 FAULT_CLASS: Final = "concurrency"
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    ("name", "durability", "chosen"), [("store", "commit", 20260101), ("store.klite", "interval", 20260102)]
-)
+@pytest.mark.parametrize(("name", "durability"), [("store", "commit"), ("store.klite", "interval")])
 def test_ten_processes_with_crashes_and_stops_are_serializable(
-    scratch: Path, name: str, durability: str, chosen: int
+    scratch: Path, name: str, durability: str, seed: int
 ) -> None:
     create(scratch / name, durability=durability)
-    statistics, verdict = hold(scratch / name, scratch, chosen, 6)
+    statistics, verdict = hold(scratch / name, scratch, seed, budget.seconds(6))
     assert statistics.own["SIGKILL"] >= 1
     assert statistics.own["SIGSTOP"] >= 1
-    assert min(statistics.kills, statistics.stops) >= 10
+    assert min(statistics.kills, statistics.stops) >= MIN_SIGNALS
     assert min(verdict.acknowledged, verdict.seen, verdict.reads) >= 200
     assert verdict.refused >= 1
 

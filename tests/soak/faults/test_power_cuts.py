@@ -1,7 +1,6 @@
 """Soak tests that extend `tests/integration/faults/test_power_cuts.py`."""
 
 import random
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -18,37 +17,47 @@ from tests.integration.faults.power_cuts_kit import (
     told,
     workshop,
 )
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 
 __all__ = ["workshop"]  # fixtures
 
 FAULT_CLASS = "power cuts"
-ALL_KINDS = [(layout, durability) for layout in LAYOUTS for durability in DURABILITIES]
+TORN_FATES = budget.size(2, release=12)
+SHARE_OF_CUTS = 0.1
+LARGE_SEGMENT = 512 * 1024
 
 
-@pytest.mark.parametrize(("layout", "durability"), ALL_KINDS)
+# The integration tier tries every cut with the durability "commit".
+@pytest.mark.parametrize(
+    ("durability", "size"),
+    [
+        ("interval", LARGE_SEGMENT),
+        ("none", SMALL_SEGMENT),
+        pytest.param("interval", SMALL_SEGMENT, marks=pytest.mark.release),
+        pytest.param("none", LARGE_SEGMENT, marks=pytest.mark.release),
+        pytest.param("commit", SMALL_SEGMENT, marks=pytest.mark.release),
+        pytest.param("commit", LARGE_SEGMENT, marks=pytest.mark.release),
+    ],
+)
+@pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("story", STORIES)
-@pytest.mark.parametrize("size", [SMALL_SEGMENT, 512 * 1024])
 def test_every_scenario_survives_many_power_cuts(
     workshop: Path, monkeypatch: pytest.MonkeyPatch, story: str, layout: str, durability: str, size: int, seed: int
 ) -> None:
-    """KAFKALITE_LONG_SECONDS says how many: all from 300 seconds on, a random part of them in less."""
     monkeypatch.setattr(segment, "FIRST_SIZE", size)
     recording = told(story, layout, durability, workshop)
     judge = RecoveryChecker(f"{story} {layout} {durability} {size}", workshop / "place")
     draw = random.Random(seed)
-    judge.judge_all(
-        recording, (cut for cut in cuts(recording, seed, torn_fates=12) if 300 * draw.random() < LONG_SECONDS)
-    )
+    chosen_cuts = (cut for cut in cuts(recording, seed, TORN_FATES) if draw.random() < SHARE_OF_CUTS)
+
+    judge.judge_all(recording, chosen_cuts)
+
     assert judge.complaints == []
+    assert judge.judged > 0
 
 
 def test_random_scenarios_survive_random_power_cuts(workshop: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    """KAFKALITE_LONG_SECONDS says for how long."""
-    until = time.monotonic() + LONG_SECONDS
-    round_number = 0
-    while time.monotonic() < until:
-        round_number += 1
+    for round_number in budget.rounds(10):
         draw = random.Random(seed + round_number)
         monkeypatch.setattr(segment, "FIRST_SIZE", draw.choice((4096, SMALL_SEGMENT, 1 << 16, 1 << 19)))
         steps = [draw.randrange(2**32) for _ in range(draw.randrange(5, 25))]

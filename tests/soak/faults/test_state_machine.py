@@ -1,6 +1,5 @@
 """Soak tests that extend `tests/integration/faults/test_state_machine.py`."""
 
-import time
 from typing import Final
 
 import hypothesis
@@ -9,7 +8,7 @@ from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.integration.faults.state_machine_kit import PLACES, QUIET, machine_of
-from tests.kit import LONG_SECONDS
+from tests.kit import budget
 
 FAULT_CLASS: Final = "process crashes"
 pytestmark = pytest.mark.usefixtures("scratch")
@@ -17,11 +16,9 @@ pytestmark = pytest.mark.usefixtures("scratch")
 
 def test_long_state_machine_run(seed: int) -> None:
     """Round after round, each with a seed of its own."""
-    end = time.monotonic() + LONG_SECONDS
-    rounds = 0
-    while rounds < len(PLACES) or time.monotonic() < end:
-        layout, durability = PLACES[rounds % len(PLACES)]
-        print(f"round {rounds}: {layout}, {durability}, hypothesis seed {seed + rounds}")
-        machine = hypothesis.seed(seed + rounds)(machine_of(layout, durability))
+    for number in budget.rounds(8):
+        round_seed = seed + number
+        layout, durability = PLACES[round_seed % len(PLACES)]
+        print(f"round {number}: {layout}, {durability}, hypothesis seed {round_seed}")
+        machine = hypothesis.seed(round_seed)(machine_of(layout, durability))
         run_state_machine_as_test(machine, settings=settings(QUIET, max_examples=40, stateful_step_count=60))
-        rounds += 1
