@@ -1,9 +1,8 @@
-"""Runs the model that combines all features, round after round, for KAFKALITE_STRESS_SECONDS."""
+"""Runs the model that combines all features, round after round."""
 
 import gc
 import os
 import shutil
-import time
 from collections import Counter
 from pathlib import Path
 from typing import Final
@@ -12,8 +11,9 @@ import pytest
 
 from tests.integration.stress.kit import small_chunks  # noqa: F401  (a fixture)
 from tests.integration.stress.model import Round
-from tests.soak.stress.kit import SECONDS
+from tests.kit import budget
 
+BUDGET_S: Final = 30
 SPARE_DESCRIPTORS: Final = 8
 
 
@@ -27,20 +27,19 @@ def resources(folder: Path) -> dict[str, int]:
     }
 
 
-@pytest.mark.timeout(SECONDS + 600)
+@pytest.mark.timeout(budget.seconds(BUDGET_S) + 600)
 @pytest.mark.usefixtures("small_chunks")
 def test_no_reader_loses_or_repeats_a_record(seed: int, tmp_path: Path) -> None:
     counts = Counter[str]()
     folder = tmp_path / "round"
-    end = time.monotonic() + SECONDS
     first = None
-    while first is None or time.monotonic() < end:
+    for number in budget.rounds(BUDGET_S, at_least=3):
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
         try:
-            Round(seed + counts["rounds"], folder, counts).run()
+            Round(seed + number, folder, counts).run()
         except BaseException as error:
-            error.add_note(f"in Round({seed + counts['rounds']}, …)")
+            error.add_note(f"in Round({seed + number}, …)")
             raise
         if first is None:  # now that all libraries are loaded
             first = resources(folder)

@@ -1,9 +1,10 @@
-"""20,000 tasks in chains of steps, with cron, unique keys and cancels, under kills, deploys and a server restart.
+"""Thousands of tasks in chains of steps, with cron, unique keys and cancels, under kills, deploys and a server restart.
 
 One pool opens the file, and another one connects to a server. A deploy reaches the application first, then one pool,
 and then the other one.
 """
 
+import bisect
 import contextlib
 import json
 import math
@@ -26,15 +27,18 @@ import pytest
 import kafkalite
 from kafkalite.tasks import Tasks, TaskState
 from tests.integration.tasks.kit import KAFKALITE, check_counts, was_canceled_while_running
-from tests.kit import procs
+from tests.kit import budget, procs
 from tests.kit.forks import until
 from tests.kit.ports import reserve_port
 
-KILLS = 50
-CHAINS_PER_KILL = 110
-DEPLOYS = {12: 0, 17: 1, 32: 1, 37: 0}
-"""The pool that gets the next version, by round. The application gets it in the rounds 10 and 30."""
-RESTART = 25
+KILLS = budget.size(25, release=50)
+CHAINS_PER_KILL = budget.size(60, release=110)
+MIN_TASKS = budget.size(5000, release=20_000)
+APPLICATION_DEPLOYS = budget.size((5, 15), release=(10, 30))
+"""The rounds in which the application gets the next version."""
+DEPLOYS = budget.size({6: 0, 9: 1, 17: 1, 20: 0}, release={12: 0, 17: 1, 32: 1, 37: 0})
+"""The pool that gets the next version, by round."""
+RESTART = KILLS // 2
 COMMIT_SECONDS = 1.0
 """How long after a due time a pool must still be up, and how long before it the previous run must have ended."""
 
@@ -163,9 +167,10 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
         server = stack.enter_context(procs.Child(serve))
         pools = [Pool(stack, app.store.location), Pool(stack, f"kafka://127.0.0.1:{port}")]
         for number in range(KILLS):
+            version = bisect.bisect_right(APPLICATION_DEPLOYS, number)
             rng.choice([bank.audit, bank.download]).enqueue()
             for _ in range(CHAINS_PER_KILL):
-                task = bank.steps[(number + 10) // 20].using(run_after=rng.choice([None, None, timedelta(0, 2)]))
+                task = bank.steps[version].using(run_after=rng.choice([None, None, timedelta(0, 2)]))
                 firsts.append(task.enqueue(len(firsts), 0, "x" * rng.choice([0, 0, 1000])).id)
                 if rng.random() < 0.1 and app.get_result(chosen := rng.choice(firsts[-3:])).cancel():
                     canceled.add(chosen)
@@ -204,5 +209,5 @@ def test_each_step_happens_once(bank: Any, seed: int) -> None:
     stopped = Counter(state.name.rstrip("012") for state in states.values() if was_canceled_while_running(state))
     print(f"canceled while running: {dict(stopped)}")
     assert stopped.keys() == {"step", "audit", "download"}
-    assert len(states) >= 20_000
+    assert len(states) >= MIN_TASKS
     assert min(lost, blocked, len(canceled)) > 0
