@@ -1,3 +1,9 @@
+"""The backends of the pools.
+
+A release run uses their default settings. Other runs shorten the sessions, because each killed pool would stall its
+group for 45 s.
+"""
+
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -5,18 +11,35 @@ import pytest
 
 import kafkalite
 from tests.conftest import OpenStore
+from tests.kit import budget
+from tests.kit.apache_kafka import apache_kafka
+
+SESSION_TIMEOUT_MS = 10_000
+HEARTBEAT_INTERVAL_MS = 500
+SHORT_SERVER_SESSIONS = {
+    "group_consumer_session_timeout_ms": SESSION_TIMEOUT_MS,
+    "group_consumer_heartbeat_interval_ms": HEARTBEAT_INTERVAL_MS,
+}
+SHORT_KAFKA_SESSIONS = [
+    f"group.consumer.session.timeout.ms={SESSION_TIMEOUT_MS}",
+    f"group.consumer.min.session.timeout.ms={SESSION_TIMEOUT_MS}",
+    f"group.consumer.heartbeat.interval.ms={HEARTBEAT_INTERVAL_MS}",
+    f"group.consumer.min.heartbeat.interval.ms={HEARTBEAT_INTERVAL_MS}",
+]
 
 
-@pytest.fixture(params=["file", "server", pytest.param("kafka", marks=pytest.mark.needs("java", "mvn"))])
-def backend(request: pytest.FixtureRequest) -> str:
-    return request.param
+@pytest.fixture(scope="session")
+def short_session_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with apache_kafka(tmp_path_factory.mktemp("kafka"), 1, *SHORT_KAFKA_SESSIONS) as broker:
+        yield broker.bootstrap
 
 
 @pytest.fixture
 def location(backend: str, request: pytest.FixtureRequest, open_store: OpenStore, tmp_path: Path) -> Iterator[str]:
-    """A path or URL for `kafkalite.connect`, with default settings."""
+    """A path or URL for `kafkalite.connect`."""
     if backend == "kafka":
-        yield f"kafka://{request.getfixturevalue('broker')}"
+        fixture_name = budget.size("short_session_broker", release="broker")
+        yield f"kafka://{request.getfixturevalue(fixture_name)}"
         return
 
     path = tmp_path / "store.klite"
@@ -25,5 +48,6 @@ def location(backend: str, request: pytest.FixtureRequest, open_store: OpenStore
         yield str(path)
         return
 
-    with kafkalite.serve(store, port=0) as server:
+    settings = budget.size(SHORT_SERVER_SESSIONS, release={})
+    with kafkalite.serve(store, port=0, **settings) as server:
         yield f"kafka://{server.bootstrap}"

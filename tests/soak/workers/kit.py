@@ -8,11 +8,12 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Self
 
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from tests.kit import procs
 
-FAULTS = int(os.environ.get("KAFKALITE_POOL_FAULTS", "30"))
+NEEDS_KAFKA = pytest.mark.needs("java", "mvn")
 PATIENCE_S = 300.0
 """After the kill of a whole pool, Apache Kafka waits for the timeouts of its sessions and transactions."""
 WORKER_STARTED = re.compile(r"worker \d+ is running \(process (\d+)\)")

@@ -15,11 +15,12 @@ from uuid import uuid4
 import pytest
 
 import kafkalite
+from tests.kit import budget
 from tests.kit.procs import Child, whole_lines
 from tests.soak.workers.keyed_handlers import Event, Step
-from tests.soak.workers.kit import FAULTS, Pools, kill_worker, worker_pids
+from tests.soak.workers.kit import NEEDS_KAFKA, Pools, kill_worker, worker_pids
 
-pytestmark = [pytest.mark.needs("signals"), pytest.mark.parametrize("api", ["blocking", "async"])]
+pytestmark = pytest.mark.needs("signals")
 
 PARTITIONS = 4
 KEY_WEIGHTS = [5] + [1] * 20
@@ -30,7 +31,6 @@ MAX_CALL_S = 0.04
 JOB_TIMEOUT_S = 1.0
 ERROR_INTERVAL = 50
 HANG_INTERVAL = 1000
-DISRUPTIONS = max(6, FAULTS // 2)
 
 
 class Model:
@@ -195,6 +195,18 @@ def deployed(location: str, api: str, directory: Path, seed: int, *, has_faults:
             yield Deployment(pools, workload, model, seed)
 
 
+# Each backend meets one API in this test, and the other API in the next one.
+@pytest.mark.parametrize(
+    ("backend", "api"),
+    [
+        ("file", "blocking"),
+        ("server", "async"),
+        pytest.param("kafka", "blocking", marks=NEEDS_KAFKA),
+        pytest.param("file", "async", marks=pytest.mark.release),
+        pytest.param("server", "blocking", marks=pytest.mark.release),
+        pytest.param("kafka", "async", marks=[NEEDS_KAFKA, pytest.mark.release]),
+    ],
+)
 def test_keys_stay_in_order_under_faults(location: str, api: str, tmp_path: Path, seed: int) -> None:
     with deployed(location, api, tmp_path, seed, has_faults=True) as deployment:
         disruptions = [
@@ -206,17 +218,31 @@ def test_keys_stay_in_order_under_faults(location: str, api: str, tmp_path: Path
             deployment.kill_pool,
             deployment.toggle_second_pool,
         ]
-        for disrupt in itertools.islice(itertools.cycle(disruptions), DISRUPTIONS):
+        for number in budget.rounds(15, at_least=len(disruptions)):
+            disrupt = disruptions[number % len(disruptions)]
             disrupt()
         deployment.finish()
 
         assert deployment.model.next_sequences == deployment.workload.counts_by_key
 
 
+@pytest.mark.parametrize(
+    ("backend", "api"),
+    [
+        ("file", "async"),
+        ("server", "blocking"),
+        pytest.param("kafka", "async", marks=NEEDS_KAFKA),
+        pytest.param("file", "blocking", marks=pytest.mark.release),
+        pytest.param("server", "async", marks=pytest.mark.release),
+        pytest.param("kafka", "blocking", marks=[NEEDS_KAFKA, pytest.mark.release]),
+    ],
+)
 def test_clean_stops_and_rebalances_repeat_nothing(location: str, api: str, tmp_path: Path, seed: int) -> None:
     with deployed(location, api, tmp_path, seed, has_faults=False) as deployment:
         disruptions = [deployment.toggle_second_pool, deployment.restart_pool]
-        for disrupt in itertools.islice(itertools.cycle(disruptions), DISRUPTIONS):
+        # The third round is the first that stops the second pool.
+        for number in budget.rounds(10, at_least=3):
+            disrupt = disruptions[number % len(disruptions)]
             disrupt()
         deployment.finish()
 

@@ -4,7 +4,6 @@ All stages run at once. The lines arrive in one portion for each kill, so that n
 """
 
 import json
-import os
 import random
 import sqlite3
 import time
@@ -20,12 +19,15 @@ import pytest
 import kafkalite
 from examples.flights.flights import COLUMN, HEADER, MISSING, Flight, read_flights
 from examples.pipeline.stages import CREATE_TABLE, Topics
+from tests.kit import budget
 from tests.kit.procs import Child
-from tests.soak.workers.kit import FAULTS, PATIENCE_S, Pools, has_open_transaction, kill_worker
+from tests.soak.workers.kit import NEEDS_KAFKA, PATIENCE_S, Pools, has_open_transaction, kill_worker
 
 pytestmark = pytest.mark.needs("signals")
 
-MAX_FLIGHTS = int(os.environ.get("KAFKALITE_POOL_FLIGHTS", "336776"))
+KILLS = budget.size(7, release=30)
+MAX_FLIGHTS = budget.size(7000, release=None)
+"""Each kill needs a portion of at least 300 lines."""
 RAISING_RECORDS = 10
 """For each transactional stage."""
 POOL_KILL_INTERVAL = 7
@@ -85,10 +87,10 @@ def run_with_kills(
     chance: random.Random,
 ) -> None:
     workers = 1
-    workers_from_kill = {FAULTS // 3: 3, 2 * FAULTS // 3: 1}
+    workers_from_kill = {KILLS // 3: 3, 2 * KILLS // 3: 1}
     running = {stage: pools.start(stage, workers) for stage in stages}
 
-    for number in range(FAULTS):
+    for number in range(KILLS):
         if number in workers_from_kill:
             # As in a rolling deploy, the new pools start before the old ones have stopped.
             workers = workers_from_kill[number]
@@ -100,8 +102,8 @@ def run_with_kills(
         stage = stages[number % len(stages)]
         is_whole_pool = (number + 1) % POOL_KILL_INTERVAL == 0
         delay = chance.uniform(0, MAX_KILL_DELAY_S)
-        start = len(flights) * number // FAULTS
-        end = len(flights) * (number + 1) // FAULTS
+        start = len(flights) * number // KILLS
+        end = len(flights) * (number + 1) // KILLS
         await_rows(pools, database, int(start * MIN_LOADED_SHARE))
 
         earlier_reports = len(running[stage].lines)
@@ -135,6 +137,7 @@ def carrier_of(letter: kafkalite.DeadLetter) -> str:
 
 
 @pytest.mark.timeout(3600)  # On a server, `tx.get` makes a request for nearly every flight.
+@pytest.mark.parametrize("backend", ["file", "server", pytest.param("kafka", marks=NEEDS_KAFKA)])
 def test_each_flight_is_loaded_once(backend: str, location: str, tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     database_path = tmp_path / "flights.db"
@@ -175,7 +178,7 @@ def test_each_flight_is_loaded_once(backend: str, location: str, tmp_path: Path,
         surplus_count = (loaded - expected).total()
 
         print(
-            f"\n{backend}: {len(flights):,} lines, {FAULTS} kills ({FAULTS // POOL_KILL_INTERVAL} of whole pools), "
+            f"\n{backend}: {len(flights):,} lines, {KILLS} kills ({KILLS // POOL_KILL_INTERVAL} of whole pools), "
             f"{loaded.total():,} rows, {missing_count:,} missing, {surplus_count:,} surplus, "
             f"{len(failed_carriers)} dead letters of {len(bad_carriers)} bad records"
         )
