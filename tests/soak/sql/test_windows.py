@@ -14,7 +14,12 @@ MAX_GROWTH_MIB = 20
 
 
 @pytest.mark.parametrize(
-    ("backlog", "remote"), [(False, False), (True, False), (True, True)], ids=["live", "backlog", "remote"]
+    ("backlog", "remote"),
+    [
+        pytest.param(False, False, id="live"),
+        pytest.param(True, False, id="backlog", marks=pytest.mark.release),
+        pytest.param(True, True, id="remote"),
+    ],
 )
 def test_state_and_memory_stay_flat(tmp_path: Path, backlog: bool, remote: bool) -> None:
     """January is replayed in 20 years. Each has about 1,600 groups, and `replay` compares all rows with DuckDB's."""
