@@ -274,11 +274,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         chosen_cases = tiers.gate(cases)
     deselect(config, items, set(items) - chosen_cases)
 
+    full_timeout_s = FULL_TIMEOUT_S * max(1, budget.factor() / budget.RELEASE_FACTOR)
     for item in items:
         if tiers.is_quick(item):
             item.add_marker(pytest.mark.quick)
         if config.getoption("full"):
-            item.add_marker(pytest.mark.timeout(FULL_TIMEOUT_S))
+            item.add_marker(pytest.mark.timeout(full_timeout_s))
 
 
 def deselect(config: pytest.Config, items: list[pytest.Item], omitted: set[pytest.Item]) -> None:
