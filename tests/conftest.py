@@ -1,4 +1,4 @@
-"""Fixtures and options that all tiers share. CONTRIBUTING.md describes the tiers.
+"""Fixtures and options that all tests share. CONTRIBUTING.md describes the tiers.
 
     store        a new store in each layout; `pytest.mark.store("file", durability="none")` chooses layouts and settings
     layout       a location for a store, once each as a file, a directory and in memory

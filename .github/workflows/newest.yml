@@ -32,7 +32,7 @@ jobs:
           git diff --unified=0 .ci/constraints.txt
       - run: python dev.py demo
       - run: .venv/bin/uv pip install -p .venv --constraint .ci/constraints.txt -e ".[dev]"
-      - name: Unit tier and integrations
+      - name: Unit tests and integrations
         run: .venv/bin/python -m pytest -q -n auto tests/unit tests/integration/contrib
       - name: Lint and types
         if: ${{ !cancelled() && matrix.python == '3.11' }}

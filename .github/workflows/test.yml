@@ -35,7 +35,7 @@ jobs:
           PIP_BUILD_CONSTRAINT: .ci/constraints.txt
       - name: Demo
         run: python -m examples.flights
-      - name: Unit tier, contract suite, worker pools and examples
+      - name: Unit tests, contract suite, worker pools and examples
         run: python -m pytest -q -n auto tests/unit tests/integration/contract tests/integration/workers tests/integration/examples/test_examples.py tests/integration/network/client/test_abandoned_clients.py
       - name: Kills, retention and clients
         if: ${{ !cancelled() }}

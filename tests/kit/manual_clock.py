@@ -1,4 +1,4 @@
-"""A manual clock and scheduler, which the unit tier uses in place of real time.
+"""A manual clock and scheduler, which `tests/unit` uses in place of real time.
 
 Time stands still, however slow the machine is, and the tasks of kafkalite's background threads wait. Time passes in
 two ways only:

@@ -1,4 +1,4 @@
-"""The unit tier runs in one process, on a manual clock.
+"""Unit tests run in one process, on a manual clock.
 
 A test marked `real_time` uses the system's clocks, because an event loop or a Kafka client keeps its own time. Such a
 test waits for events, never for a duration. Only the tests in `test_smoke.py` may start processes.

@@ -1,7 +1,7 @@
 """Hostile input to decoders and files raises a kafkalite error, in bounded memory and time.
 
 The inputs are arbitrary bytes, mutated valid bytes, absurd lengths and counts, unbounded nesting, and compressed
-payloads whose declared or actual size is huge. The soak tier tries more examples.
+payloads whose declared or actual size is huge. `tests/soak` tries more examples.
 """
 
 import itertools

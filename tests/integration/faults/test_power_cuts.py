@@ -56,7 +56,7 @@ def seed_of(*parts: object) -> int:
     [
         ("s.klite", "commit"),
         ("s", "commit"),
-        # Without --release, the soak tier tries a random share of these cuts.
+        # Without --release, `tests/soak` tries a random share of these cuts.
         pytest.param("s", "interval", marks=pytest.mark.release),
         pytest.param("s.klite", "none", marks=pytest.mark.release),
     ],

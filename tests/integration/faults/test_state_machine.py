@@ -1,10 +1,10 @@
 """Model-based test of the whole public API, with faults between operations.
 
-`StoreMachine` in the unit tier models one store through one handle. This machine uses several stores on one path, old
+`StoreMachine` in `tests/unit` models one store through one handle. This machine uses several stores on one path, old
 handles, and a producer that buffers its records. It adds reads of every form, altered settings, handles of deleted
 topics, read-only stores, opened copies, and crashes with records in flight.
 
-The soak tier runs it with more seeds, and prints the seed of each round.
+`tests/soak` runs it with more seeds, and prints the seed of each round.
 """
 
 import shutil
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.usefixtures("scratch")
 
 
 QUICK: Final = settings(QUIET, stateful_step_count=50, derandomize=True, phases=[Phase.generate])
-"""Failures are not shrunk here, because that takes minutes. The soak tier shrinks them."""
+"""Failures are not shrunk here, because that takes minutes. `tests/soak` shrinks them."""
 
 
 @pytest.mark.full

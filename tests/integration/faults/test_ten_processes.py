@@ -5,7 +5,7 @@ suspend themselves at a disk operation that is chosen when they start. Others ge
 A suspended client is soon resumed, and one that exits or is killed is replaced. Finally, another process checks the
 store, reads all of it, and verifies all histories together (`tests.kit.serial`).
 
-The soak tier runs it on the disk, and prints its seed and its counts.
+`tests/soak` runs it on the disk, and prints its seed and its counts.
 """
 
 from pathlib import Path

@@ -10,5 +10,5 @@
 A *scenario* is a function that sends requests through a `Probe`. The recordings contain its labels, and the names that
 it gets from `Probe.name`, which are numbered. Changing a label, or the order of new names, needs a new recording.
 
-The unit and integration tiers compare kafkalite with the recordings. The soak tier compares the recordings with Kafka.
+Unit and integration tests compare kafkalite with the recordings. `tests/soak` compares the recordings with Kafka.
 """

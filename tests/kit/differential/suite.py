@@ -47,7 +47,7 @@ SCENARIOS: Final[Mapping[str, Callable[[Probe], None]]] = {
     **every_version.SCENARIOS,
 }
 LONG: Final = [name for name in SCENARIOS if "_in_" in name and not name.endswith(("_in_stable", "_in_ongoing"))]
-"""The scenarios that the integration tier runs: each request in each of the less common states."""
+"""The scenarios that `tests/integration` runs: each request in each of the less common states."""
 
 Responses = Mapping[str, Any]
 

@@ -27,7 +27,7 @@ SHARE_OF_CUTS = 0.1
 LARGE_SEGMENT = 512 * 1024
 
 
-# The integration tier tries every cut with the durability "commit".
+# `tests/integration` tries every cut with the durability "commit".
 @pytest.mark.parametrize(
     ("durability", "size"),
     [

@@ -13,7 +13,7 @@ LOCAL = ("file", "directory", "memory")
 SERVERS = ("served", "replicated")
 """kafkalite's own servers. Only operations on files may be excluded for them."""
 CLUSTERS = ("plain", "kafka")
-"""Apache Kafka, and its stand-in for the unit tier: a kafkalite server that hides its extension APIs."""
+"""Apache Kafka, and its stand-in for `tests/unit`: a kafkalite server that hides its extension APIs."""
 TARGETS = (*LOCAL, *SERVERS, *CLUSTERS)
 
 

@@ -1,4 +1,4 @@
-"""The tasks of a Django project, for the unit tier. Importing it needs configured settings."""
+"""The tasks of a Django project, for `tests/unit`. Importing it needs configured settings."""
 
 import asyncio
 from functools import wraps

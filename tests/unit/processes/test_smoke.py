@@ -1,4 +1,4 @@
-"""The few tests of the unit tier that use real processes. `tests/integration` explores each subject in depth."""
+"""The few unit tests that use real processes. `tests/integration` explores each subject in depth."""
 
 import json
 import re

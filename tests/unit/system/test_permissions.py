@@ -1,4 +1,4 @@
-"""Every file of a store has the store's mode. The integration tier has the tests with several users."""
+"""Every file of a store has the store's mode. `tests/integration` has the tests with several users."""
 
 import os
 import stat

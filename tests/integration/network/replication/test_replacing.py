@@ -1,4 +1,4 @@
-"""A host is replaced at a new address. The soak tier does it under load, with a secret and the hosts' own etcd."""
+"""A host is replaced at a new address. `tests/soak` does it under load, with a secret and the hosts' own etcd."""
 
 import contextlib
 import shutil

@@ -1,4 +1,4 @@
-"""`kafkalite sql` with persistent queries and retractions. Signals are tested in the integration tier."""
+"""`kafkalite sql` with persistent queries and retractions. Signals are tested in `tests/integration`."""
 
 from pathlib import Path
 

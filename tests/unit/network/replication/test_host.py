@@ -1,4 +1,4 @@
-"""What a host rejects, and how it waits for a copy of the store. The integration tier runs whole clusters."""
+"""What a host rejects, and how it waits for a copy of the store. `tests/integration` runs whole clusters."""
 
 import contextlib
 import socket

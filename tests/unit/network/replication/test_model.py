@@ -1,4 +1,4 @@
-"""The rules of `model` hold. The integration tier shows that each of them is needed."""
+"""The rules of `model` hold. `tests/integration` shows that each of them is needed."""
 
 from tests.unit.network.replication.model_kit import harm, stalls
 

@@ -1,4 +1,4 @@
-"""Replication between releases, and when replacing a host is rejected. The soak tier runs both under load."""
+"""Replication between releases, and when replacing a host is rejected. `tests/soak` runs both under load."""
 
 from typing import Any
 from unittest.mock import Mock

@@ -1,6 +1,6 @@
 """The server responds as Apache Kafka did; see `tests.kit.differential`.
 
-The integration tier has the longer scenarios.
+`tests/integration` has the longer scenarios.
 """
 
 import pytest

@@ -1,4 +1,4 @@
-"""The rules of the test tiers, as CONTRIBUTING.md states them."""
+"""The rules for tests, as CONTRIBUTING.md states them."""
 
 import ast
 import re
@@ -40,7 +40,7 @@ def real_waits(source: str) -> list[str]:
 
 
 @for_each(path for path in UNIT if path != TESTS / "unit" / "aio" / "kit.py")  # its `soon` polls a condition
-def test_the_unit_tier_does_not_sleep(path: Path) -> None:
+def test_unit_tests_do_not_sleep(path: Path) -> None:
     assert real_waits(path.read_text()) == []
 
 
@@ -50,13 +50,13 @@ def test_canary_a_sleep_is_seen() -> None:
 
 
 @for_each([*UNIT, *SHARED])
-def test_the_unit_tier_imports_no_other_tier(path: Path) -> None:
+def test_unit_tests_import_no_other_kind_of_test(path: Path) -> None:
     assert re.findall(r"^ *(?:from|import) tests\.(?:integration|project|soak).*", path.read_text(), re.MULTILINE) == []
 
 
-def test_every_test_is_in_a_tier() -> None:
-    tiers = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
-    assert tiers == {"unit", "integration", "project", "soak"}
+def test_every_test_is_in_one_of_four_directories() -> None:
+    directories = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
+    assert directories == {"unit", "integration", "project", "soak"}
 
 
 @for_each(read_costs())
@@ -98,9 +98,9 @@ def test_canary_an_import_of_a_test_module_is_seen() -> None:
     assert imported_test_modules(source) == ["tests.test_a", "tests.test_b", "tests.test_c.fill"]
 
 
-@for_each(sorted(path for tier in ("unit", "integration", "soak") for path in (TESTS / tier).rglob("test_*.py")))
-def test_the_tiers_mirror_the_package(path: Path) -> None:
-    _tier, *folders, name = path.relative_to(TESTS).parts
+@for_each(sorted(path for kind in ("unit", "integration", "soak") for path in (TESTS / kind).rglob("test_*.py")))
+def test_the_folders_mirror_the_package(path: Path) -> None:
+    _kind, *folders, name = path.relative_to(TESTS).parts
 
     if not folders:
         assert (PACKAGE / name.removeprefix("test_")).is_file(), "move the test to the folder of its package"
