@@ -262,9 +262,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Reduce the run to the cases of its tier."""
     cases = [item for item in items if has_chosen_layout(item)]
 
-    # Whoever names a test wants it to run, whatever it costs.
+    # Whoever names a test, or measures it, wants it to run whatever it has cost before.
     names_tests = all("::" in argument for argument in config.args)
-    tiers = Tiers({} if names_tests else read_costs())
+    ignores_costs = names_tests or config.getoption("record_costs")
+    tiers = Tiers({} if ignores_costs else read_costs())
 
     if config.getoption("release"):
         chosen_cases = set(cases)

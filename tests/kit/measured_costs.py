@@ -4,7 +4,7 @@
     2   tests/unit/contract/test_reads.py::test_example on served
 
 A line has the mean of the test's cases in seconds, with their fixtures, and then its *subject*: the test, and the
-backend if that is remote. `pytest --record-costs` updates the lines of the tests that it runs.
+backend if that is remote. `pytest --record-costs PATH` measures the tests in PATH, and updates their lines.
 """
 
 import statistics
@@ -76,7 +76,7 @@ class Recorder:
     def __init__(self, path: Path = COSTS_FILE) -> None:
         self._path = path
         self._seconds_by_subject = defaultdict[str, defaultdict[str, float]](lambda: defaultdict(float))
-        self._incomplete_subjects = set[str]()
+        self._incomplete_cases = set[str]()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, Any]:
@@ -96,7 +96,7 @@ class Recorder:
         self._seconds_by_subject[subject][report.nodeid] += report.duration
         if not report.passed:
             # A case that failed or was skipped says nothing about the cost of one that passes.
-            self._incomplete_subjects.add(subject)
+            self._incomplete_cases.add(report.nodeid)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """Update the file."""
@@ -106,8 +106,9 @@ class Recorder:
 
         costs = read_costs(self._path)
         for subject, seconds_by_case in self._seconds_by_subject.items():
-            if subject not in self._incomplete_subjects:
-                costs[subject] = statistics.mean(seconds_by_case.values())
+            durations = [seconds for case, seconds in seconds_by_case.items() if case not in self._incomplete_cases]
+            if durations:
+                costs[subject] = statistics.mean(durations)
         write_costs(costs, self._path)
 
 

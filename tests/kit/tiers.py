@@ -23,7 +23,7 @@ import pytest
 
 from tests.kit.measured_costs import LOCAL, QUICK_LIMIT_S, backend_of, is_beyond_the_gate, parameters_of, subject_of
 
-GATE_LIMIT_S: Final = 0.7
+GATE_LIMIT_S: Final = 0.5
 """A case that takes less time than this is cheap."""
 
 UNIT_TESTS: Final = Path(__file__).parents[1] / "unit"

@@ -45,6 +45,7 @@ def test_nothing_subclasses_a_public_class() -> None:
     assert [child for parent in classes for child in parent.__subclasses__()] == []
 
 
+@pytest.mark.gate
 def test_only_connect_chooses_a_backend() -> None:
     importers = {
         name
@@ -71,6 +72,7 @@ def test_private_names_cross_only_between_api_aio_and_workers() -> None:
     assert [name for name, source in SOURCES.items() if "SLF001" in source] == []
 
 
+@pytest.mark.gate
 def test_finalizers_leave_all_work_to_the_background_thread() -> None:
     """The garbage collector may run a `__del__` inside a commit of the same thread, which holds the store's locks."""
     calls = {

@@ -142,14 +142,14 @@ def test_pytest_gets_its_arguments_from_any_directory(directory: str, path: str)
 
 def test_its_tests_include_commit_flush_and_recovery() -> None:
     modules = [f"tests/unit/storage/test_{name}.py" for name in ("commit", "flush", "recovery")]
-    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "not slow", *modules]
+    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "quick", *modules]
     listed = subprocess.check_output(command, cwd=ROOT, text=True)
     assert all(listed.count(f"{module}::") >= 5 for module in modules)
 
 
 def test_its_tests_include_tasks() -> None:
     modules = [f"tests/unit/tasks/test_{name}.py" for name in ("app", "cron", "runner", "task_store")]
-    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "not slow", *modules]
+    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-m", "quick", *modules]
 
     listed = subprocess.check_output(command, cwd=ROOT, text=True)
 

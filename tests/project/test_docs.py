@@ -145,6 +145,7 @@ def stores_in(directory: Path) -> list[Path]:
     return [*files, *(path.parent for path in directory.rglob("superblock"))]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("page", [*filter(has_examples, PAGES)], ids=lambda page: str(page.relative_to(ROOT)))
 def test_examples_of_a_page_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -32,6 +32,7 @@ def uses_of_the_index(source: str) -> Iterator[str]:
                 yield ast.unparse(node)
 
 
+@pytest.mark.gate
 def test_only_storage_uses_the_index() -> None:
     paths = [path for path in PACKAGE.rglob("*.py") if not path.is_relative_to(PACKAGE / "storage")]
     assert paths

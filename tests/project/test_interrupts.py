@@ -5,6 +5,8 @@ import builtins
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
 SYSTEM_ERRORS = {name for name, kind in vars(builtins).items() if isinstance(kind, type) and issubclass(kind, OSError)}
 WITHOUT_JOBS = ("formats/", "storage/", "tasks/signature.py")
@@ -50,6 +52,7 @@ def careless_clauses_of_package() -> Iterator[tuple[str, ast.ExceptHandler | ast
                 yield name, clause
 
 
+@pytest.mark.gate
 def test_every_clause_lets_an_interrupt_pass() -> None:
     places = [f"{name}:{clause.lineno}" for name, clause in careless_clauses_of_package()]
 

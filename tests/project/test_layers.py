@@ -39,6 +39,7 @@ def breaks(tmp_path: Path, **modules: str) -> list[str]:
     return [line for line in violations(small_package(tmp_path, **modules), SMALL) if "does not need" not in line]
 
 
+@pytest.mark.gate
 def test_the_rules_are_kept() -> None:
     assert violations(PACKAGE) == []
 

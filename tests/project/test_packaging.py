@@ -54,6 +54,7 @@ def run(*command: str | Path, cwd: Path) -> str:
     return result.stdout
 
 
+@pytest.mark.gate
 def test_no_text_installs_kafkalite_by_name() -> None:
     assert find_in_project(INSTALL_BY_NAME) == []
 
@@ -113,6 +114,7 @@ def clean_python(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return python
 
 
+@pytest.mark.gate
 def test_the_sdist_has_no_stray_files(dist: Path) -> None:
     (sdist,) = dist.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
@@ -121,6 +123,7 @@ def test_the_sdist_has_no_stray_files(dist: Path) -> None:
     assert [name for name in names if GENERATED.search(name)] == []
 
 
+@pytest.mark.gate
 def test_the_wheel_has_the_package_with_its_data_and_no_tests(dist: Path) -> None:
     (wheel,) = dist.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
@@ -163,6 +166,7 @@ def test_it_installs_and_runs_on_free_threaded_python(dist: Path, tmp_path: Path
     run(python, "-P", ROOT / "tests" / "kit" / "workload.py", "shop.klite", cwd=tmp_path)
 
 
+@pytest.mark.full
 def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -> None:
     example, output, *_ = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
     assert example.language == "python"
@@ -171,6 +175,7 @@ def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -
     assert run(clean_python, example.title, cwd=tmp_path) == output.text
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("statement", "extra"),
     [
@@ -231,6 +236,7 @@ def text_files(tree: Path) -> Iterator[Path]:
             yield path
 
 
+@pytest.mark.gate
 def test_no_file_has_a_path_of_one_machine() -> None:
     paths = list(text_files(ROOT))
     assert {ROOT / "README.md", ROOT / ".ci" / "run", Path(__file__)} <= set(paths)

@@ -93,6 +93,7 @@ assert {"check", "repair", "vacuum"} <= set(dir(kafkalite))
         child.succeed()
 
 
+@pytest.mark.gate
 def test_append_and_read_import_no_slow_standard_modules(tmp_path: Path) -> None:
     """Each costs more than all of the engine: half the import was theirs."""
     code = """

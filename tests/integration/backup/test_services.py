@@ -54,6 +54,7 @@ def test_a_service_uploads_until_sigterm(name: str, tmp_path: Path) -> None:
     assert restored(url, tmp_path / "new.klite") == [b"last"]
 
 
+@pytest.mark.gate
 @pytest.mark.needs("signals")
 @pytest.mark.parametrize("name", ["backup", "serve"])
 def test_a_failed_last_upload_is_an_error(tmp_path: Path, name: str) -> None:

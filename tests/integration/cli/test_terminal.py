@@ -92,6 +92,7 @@ def test_no_color_is_honored(many: Path) -> None:
     assert b"\x1b[3" not in shown
 
 
+@pytest.mark.gate
 def test_a_long_command_draws_a_progress_bar_and_ctrl_c_erases_it(tmp_path: Path) -> None:
     status, shown = in_terminal(
         "bench", "produce", "--num-records", 100_000_000, "--durability", "none",

@@ -6,10 +6,13 @@ import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import pytest
+
 import kafkalite
 from kafkalite.log import MAX_LINES
 
 
+@pytest.mark.gate
 def test_invalid_requests_do_not_flood_it(tmp_path: Path) -> None:
     kafkalite.connect(tmp_path / "s").close()
     command = [sys.executable, "-m", "kafkalite", "console", str(tmp_path / "s"), "--no-browser"]

@@ -104,6 +104,7 @@ def test_a_waiting_worker_that_misses_the_signal_stops(store: kafkalite.Store, i
     assert values("closed") == ["missed"]  # the worker ran its lifespan to the end, so it was not killed
 
 
+@pytest.mark.gate
 @not_on_clusters
 @both_kinds
 def test_delays_grow(store: kafkalite.Store, is_queue: bool) -> None:
@@ -148,6 +149,7 @@ def test_a_long_wait_delays_no_other_partition_no_rebalance_and_no_stop(store: k
     assert committed(store, name) == [1, 0, 2]  # the first two partitions stay at their bad records
 
 
+@pytest.mark.gate
 @everywhere
 def test_no_commit_passes_an_unfinished_record_and_a_stop_drains(store: kafkalite.Store, tmp_path: Path) -> None:
     name = uuid.uuid4().hex

@@ -65,6 +65,7 @@ def test_only_the_failing_record_is_a_dead_letter(
     assert values(store, "dead") == {mishap}
 
 
+@pytest.mark.gate
 def test_a_failed_send_stops_the_pool_and_keeps_its_input(store: Store, target: str, kind: str, tmp_path: Path) -> None:
     with pytest.raises(WorkerError, match="a send to topic 'doomed'"):
         run_pool(store, target, kind, tmp_path, b"failed send")

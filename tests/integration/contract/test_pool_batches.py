@@ -166,6 +166,7 @@ def test_conflicts_and_errors_after_outdated_reads_use_no_attempt(store: kafkali
     assert [record.value for record in counts.items()] == [200]
 
 
+@pytest.mark.gate
 @also_on_clusters
 def test_an_unknown_outcome_is_resolved(store: kafkalite.Store) -> None:
     group = group_of(store, numbers(6))
@@ -177,6 +178,7 @@ def test_an_unknown_outcome_is_resolved(store: kafkalite.Store) -> None:
     assert stored(store, "out") == numbers(6)
 
 
+@pytest.mark.gate
 @only("file")
 def test_a_record_whose_transaction_can_never_commit_fails_alone(store: kafkalite.Store) -> None:
     group = group_of(store, [b"a", b"commit", b"b", b"abort", b"c", b"conflict", b"d"])

@@ -285,6 +285,7 @@ def test_a_burst_waits_for_the_records_of_another_member(store: kafkalite.Store,
     assert sorted(values("handled")) == ["a", "b"]
 
 
+@pytest.mark.gate
 @everywhere
 @both_kinds
 def test_a_burst_includes_the_scheduled_records_that_are_due(

@@ -150,6 +150,7 @@ def test_a_timeout_in_a_transaction_fails_only_its_record(store: kafkalite.Store
     assert list(letters(store)) == [b"late"]
 
 
+@pytest.mark.gate
 @only("file")
 def test_a_task_of_an_attempt_that_blocks_the_loop_fails_only_that_attempt(
     store: kafkalite.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -231,6 +232,7 @@ def test_a_crash_fails_no_neighbor_even_without_retries(store: kafkalite.Store, 
     assert set(values("handled")) == {"late-1", "late-2", "slow"}
 
 
+@pytest.mark.gate
 @only("file")
 def test_a_job_that_waits_to_run_alone_survives_the_crash_of_another(
     store: kafkalite.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -57,6 +57,7 @@ def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_p
     assert len(values("began")) == len(others) + 4
 
 
+@pytest.mark.gate
 @everywhere
 def test_a_stop_finishes_the_records_before_the_last_started_one(store: kafkalite.Store, tmp_path: Path) -> None:
     group = group_of(store, {b"gate": b"a", b"before": b"a", b"started": b"b", b"after": b"a"})
@@ -94,6 +95,7 @@ def test_a_record_that_kills_its_worker_fails_alone(store: kafkalite.Store) -> N
     assert list(letters(store)) == [b"crash"]
 
 
+@pytest.mark.gate
 @only("file")
 def test_a_commit_in_a_callback_passes_no_unfinished_record(store: kafkalite.Store, tmp_path: Path) -> None:
     group = group_of(store, {b"gate": b"a", b"other": b"b"}, on_assigned=handlers.commit_on_rebalance)

@@ -119,6 +119,7 @@ def test_each_record_that_kills_workers_is_discarded(store: kafkalite.Store, nam
     assert set(values("handled")) == {"a", "c", "e"}
 
 
+@pytest.mark.gate
 @over(clusters="a broker never compacts its active segment")
 @pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
 def test_an_overtaken_pool_handles_all_keys(

@@ -224,6 +224,7 @@ def test_the_local_state_is_never_ahead_of_a_restored_or_new_store(open_store: A
     assert stored(restored) == stored(new) == [0, 1, 2]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("options", "message"),
     [({"write_disposition": mode}, f"'{mode}', but must have 'append'") for mode in ("replace", "merge")]
@@ -460,6 +461,7 @@ def run_export(store: Store, folder: str, name: str = "export", topic: str = "t"
     lake(folder, name).run(source(store, topic, delete_incomplete=True), loader_file_format="parquet")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("name", "topic"), [("export", "t"), ("export", "u"), ("other", "t")])
 @pytest.mark.parametrize("step", ["complete_load", "initialize_storage", "_store_load"])
 @served_only_for_releases

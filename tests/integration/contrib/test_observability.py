@@ -20,6 +20,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.gate
 def test_one_trace_passes_through_a_request_a_pool_and_a_task(tmp_path: Path) -> None:
     run_program(sys.executable, "traced_shop.py", tmp_path)
 

@@ -50,6 +50,7 @@ FOR_A_WHILE = [
 ]
 
 
+@pytest.mark.gate
 @each_case
 @each_layout
 def test_an_error_at_every_step(work: Work, durability: str, layout: str, scratch: Path, tasks: Tasks) -> None:

@@ -51,6 +51,7 @@ def seed_of(*parts: object) -> int:
     return zlib.crc32(repr(parts).encode())
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("layout", "durability"),
     [
@@ -157,7 +158,7 @@ def assert_acknowledged_survive(promised: list[int], image: Image, place: Path, 
             values = [record.value for record in topic.read(partition)]
             LEDGER.lost(max(0, least - len(values)))
             assert values == [b"%d %d" % (partition, number) for number in range(len(values))]
-            assert len(values) >= least
+            assert len(values) >= least, "a record is lost"
         assert store.check().ok
 
 
@@ -175,7 +176,7 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
         return pause
 
     monkeypatch.setattr(Flusher, "_advance", rash)
-    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=r"assert|witnesses"):
+    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=r"is lost|witnesses"):
         test_commit_that_shared_a_flush_survives(workshop, monkeypatch, "s")
 
 

@@ -7,6 +7,8 @@ be present, others must be complete or absent, and the check must find no proble
 
 from pathlib import Path
 
+import pytest
+
 from tests.integration.faults.operations import Work
 from tests.integration.faults.steps_kit import each_case, each_layout, sweep
 from tests.integration.faults.world import Tasks, World
@@ -15,6 +17,7 @@ from tests.kit.faults import crash, torn
 FAULT_CLASS = "process crashes"
 
 
+@pytest.mark.gate
 @each_case
 @each_layout
 def test_crash_at_every_step(work: Work, durability: str, layout: str, scratch: Path, tasks: Tasks) -> None:

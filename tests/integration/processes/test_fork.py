@@ -237,6 +237,7 @@ def send_in_vain(path: Path) -> BaseException | None:
         return producer.send(history.TOPIC, history.value(5, 1, 0, 1, 20), key=b"5.0").exception(60)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("how", ["closes", "ends", "appends"])
 def test_the_parents_locks_outlive_its_child(fork: Fork, board: Board, place: Path, tmp_path: Path, how: str) -> None:
     parent = fork(parent_whose_child_closed, place, tmp_path / "acks-1", board, how)

@@ -29,6 +29,7 @@ SAMPLE = set(zip(itertools.cycle(STARTS), SCENARIOS))
 """Each start and each scenario at least once."""
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("start", "scenario"), [case if case in SAMPLE else pytest.param(*case, marks=pytest.mark.full) for case in CASES]
 )

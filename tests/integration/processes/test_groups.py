@@ -123,6 +123,7 @@ def show_takeovers(found: list[float]) -> None:
     )
 
 
+@pytest.mark.gate
 def test_in_flight_records_of_a_killed_member_are_redelivered(fork: Fork, board: Board, scratch: Path) -> None:
     show_takeovers(takeovers(fork, board, scratch, 10))
 

@@ -106,6 +106,7 @@ def check(path: Path) -> None:
         assert report.ok, report
 
 
+@pytest.mark.gate
 def test_workers_that_are_killed_and_replaced_lose_nothing_and_take_nothing_twice_at_once(
     fork: Fork, scratch: Path, seed: int
 ) -> None:

@@ -74,6 +74,7 @@ def descriptor(text: str) -> str:
     return base64.b64encode(compiled(text).serialized_pb).decode()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("syntax", SCHEMAS)
 def test_all_forms_of_a_schema_have_one_id(registry: Registry, client: SchemaRegistryClient, syntax: str) -> None:
     text = SCHEMAS[syntax]
@@ -95,6 +96,7 @@ def test_a_map_as_the_java_client_writes_it(client: SchemaRegistryClient) -> Non
     assert len({client.register_schema("s", Schema(text, "PROTOBUF")) for text in (java, python)}) == 1
 
 
+@pytest.mark.gate
 def test_text_from_confluents_registry_is_used(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     references = [{"name": "city.proto", "subject": "city.proto", "version": 1}]
     for number, (subject, text, more) in enumerate([("city.proto", CITY, []), ("orders-value", SHOP, references)], 41):

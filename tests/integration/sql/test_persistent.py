@@ -49,6 +49,7 @@ def test_a_query_may_be_created_before_its_source_has_records(store: kafkalite.S
     assert latest(store, "totals")[b"tea"]["total"] == 3.5
 
 
+@pytest.mark.gate
 def test_a_declaration_cannot_change_the_types_of_state(store: kafkalite.Store) -> None:
     add(store, 1)
     store.sql(f"CREATE {TOTALS}")
@@ -71,6 +72,7 @@ def test_an_aggregate_continues_with_try_cast(store: kafkalite.Store) -> None:
     assert latest(store, "totals")[b"tea"]["total"] == 4
 
 
+@pytest.mark.gate
 def test_a_query_that_has_read_nothing_can_change_freely(store: kafkalite.Store) -> None:
     store.topic("orders")
     store.sql("CREATE TABLE totals AS SELECT max(amount) AS largest FROM orders")

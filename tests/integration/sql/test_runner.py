@@ -65,6 +65,7 @@ def test_a_runner_that_starts_does_not_fail_a_statement(
     assert values(store, "out") == [{"n": 1}, *[{"n": 2}] * left]
 
 
+@pytest.mark.gate
 def test_a_runner_takes_over_from_one_that_has_stopped(
     store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

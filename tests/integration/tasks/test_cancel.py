@@ -26,6 +26,7 @@ def wait_until_canceled(site: Site, result: TaskResult[Any]) -> None:
     assert result.id not in site.committed_ids()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("name", ["block", "hold_gil", pytest.param("ignore_cancellation", marks=pytest.mark.full)])
 def test_code_that_cannot_be_interrupted_is_killed_with_its_worker(site: Site, target: str, name: str) -> None:
     result = getattr(site.jobs, name).enqueue()

@@ -121,6 +121,7 @@ def test_leaving_an_executor_waits_for_its_pool(store: kafkalite.Store) -> None:
     assert values("handled") == ["a"]
 
 
+@pytest.mark.gate
 @both_kinds
 def test_closing_the_store_ends_its_pool(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, is_queue: bool

@@ -18,6 +18,7 @@ from tests.unit.workers.kit import fill, store
 __all__ = ["_event_directory", "store"]  # fixtures
 
 
+@pytest.mark.gate
 def test_a_thread_does_not_keep_a_crashed_worker_alive(store: kafkalite.Store) -> None:
     fill(store, [b"exit", b"a"])
     run(store, handlers.exits_with_a_thread, is_queue=True, attempts=1)
@@ -64,6 +65,7 @@ def test_a_stop_interrupts_the_startup(store: kafkalite.Store, handler: Any, lif
     assert values("began") == []
 
 
+@pytest.mark.gate
 def test_a_failed_background_task_is_named(store: kafkalite.Store) -> None:
     fill(store, [b"hang"])
     with pytest.raises(WorkerError, match=r"background task .*: ConnectionError"):
@@ -71,6 +73,7 @@ def test_a_failed_background_task_is_named(store: kafkalite.Store) -> None:
     assert letters(store) == {}
 
 
+@pytest.mark.gate
 def test_a_job_queue_continues_with_a_recreated_topic(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
     group = store.share_group("g", fill(store, [b"old"]), acquire_timeout_ms=100)
 

@@ -153,6 +153,7 @@ def test_record_that_cannot_be_decoded_goes_to_the_dead_letter_topic_raw(store: 
     assert headers(letter)["message"].startswith("cannot be decoded: ")
 
 
+@pytest.mark.gate
 def test_skip_discards_failing_and_undecodable_records(
     store: kafkalite.Store, caplog: pytest.LogCaptureFixture
 ) -> None:

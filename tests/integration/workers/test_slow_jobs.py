@@ -77,6 +77,7 @@ def test_a_timeout_counts_as_a_try_and_is_logged(
     assert caplog.text.count("'jobs', partition 0, offset 0 timed out after job_timeout=1 s") == 2
 
 
+@pytest.mark.gate
 def test_the_last_timeout_ends_a_pool_without_a_dead_letter_topic(store: kafkalite.Store) -> None:
     fill(store, [b"bad"])
     with pytest.raises(WorkerError, match=r"exceeding job_timeout=0\.2"):

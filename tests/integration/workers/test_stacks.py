@@ -100,6 +100,7 @@ def test_a_tasks_stack_follows_its_awaits(kind: str) -> None:
     assert names[-3:] == ["query", "rows", "sleep"]
 
 
+@pytest.mark.gate
 def test_a_worker_that_holds_the_gil_is_dumped() -> None:
     procs.need_signals()
     context = multiprocessing.get_context("spawn")

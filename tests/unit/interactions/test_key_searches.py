@@ -80,6 +80,7 @@ def test_sql_finds_what_a_scan_finds(store: Store, local: Store, policy: str) ->
     assert same_rows(store, "_key = 'missing'") == []
 
 
+@pytest.mark.gate
 def test_sql_finds_every_spelling_of_a_key(local: Store) -> None:
     identifier = uuid.UUID(int=0xABC << 100)
     for keys, condition, types in (
@@ -153,6 +154,7 @@ def searched(store: Store, name: str, selection: Selection) -> list[Any]:
     return records
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("start", ["newest", "oldest"])
 def test_the_console_finds_what_a_scan_finds(store: Store, local: Store, start: Any) -> None:
     twins(local)

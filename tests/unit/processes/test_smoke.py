@@ -62,6 +62,7 @@ def test_sigkill_loses_no_acknowledged_record(open_store: OpenStore, tmp_path: P
     assert len(stored) - len(writer.lines) in (0, 1)  # it may have died between the append and the print
 
 
+@pytest.mark.gate
 def test_processes_append_to_one_file_concurrently(
     store: kafkalite.Store, orders: kafkalite.Topic[bytes, int], children: ExitStack
 ) -> None:
@@ -108,6 +109,7 @@ with store.{}("billing", orders) as group:
 """
 
 
+@pytest.mark.gate
 def test_a_group_resumes_at_the_record_of_a_killed_member(
     store: kafkalite.Store, orders: kafkalite.Topic[bytes, int]
 ) -> None:
@@ -130,6 +132,7 @@ def test_the_job_of_a_killed_worker_is_delivered_again(
         assert [(job.value, job.delivery_count) for job in group.poll(timeout=PATIENCE_S)] == [(3, 2)]
 
 
+@pytest.mark.gate
 def test_a_worker_pool_handles_each_record_and_keeps_dead_letters(store: kafkalite.Store, tmp_path: Path) -> None:
     (tmp_path / "billing.py").write_text(
         "import os\n\ndef bill(order):\n    assert order.value != 4\n    os.write(1, b'%d\\n' % order.value)\n"
@@ -144,6 +147,7 @@ def test_a_worker_pool_handles_each_record_and_keeps_dead_letters(store: kafkali
     assert [record.value for record in failed.read()] == [b"4"]
 
 
+@pytest.mark.gate
 def test_a_kafka_client_loses_nothing_when_the_server_is_killed(store: kafkalite.Store) -> None:
     topic = store.topic("orders")
     sent = [b"%d" % number for number in range(100)]
@@ -181,6 +185,7 @@ def test_the_command_line_works_in_a_pipeline(store: kafkalite.Store) -> None:
         assert shell.succeed() == ["tea", "cake"]
 
 
+@pytest.mark.gate
 def test_the_console_runs_a_query_in_a_separate_process(store: kafkalite.Store) -> None:
     store.topic("bills", value=kafkalite.JSON).append_many([{"amount": 3}, {"amount": 4}])
     with api_of(store) as api:

@@ -41,6 +41,7 @@ def status(registry: Registry, user_info: str | None, schema: str = '"string"') 
     return 200
 
 
+@pytest.mark.gate
 def test_the_users_and_acls_of_the_server_apply(store: kafkalite.Store, url: str) -> None:
     with kafkalite.connect(url, config=login("admin")) as remote, Registry(remote, port=0) as registry:
         assert [status(registry, credentials) for credentials in (None, "bob:wrong", "eve:x", "bob:bob-secret")] == [

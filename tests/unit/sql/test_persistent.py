@@ -54,6 +54,7 @@ def test_replace_emits_the_groups_again_if_the_state_fits(store: kafkalite.Store
     assert next(store.sql("SELECT * FROM totals")).columns[:2] == ("item", "mean")
 
 
+@pytest.mark.gate
 def test_drop_removes_the_query_and_keeps_the_records(store: kafkalite.Store) -> None:
     add(store, 1)
     add(store, 2, item="pot")

@@ -8,6 +8,7 @@ from tests.unit.storage.copy.repartition_kit import Site, site
 __all__ = ["site"]  # fixtures
 
 
+@pytest.mark.gate
 def test_queries_are_refused_and_column_types_are_kept(site: Site) -> None:
     site.store.sql("CREATE STREAM t (n DECIMAL(9,2))")
     site.store.topic("t").append(b'{"n": 1}')

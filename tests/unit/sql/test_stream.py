@@ -76,6 +76,7 @@ def test_a_statement_that_retention_overtakes_stops(store: kafkalite.Store, is_r
     assert next(store.sql("SHOW QUERIES"))["status"] == "ok"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("deleted", [b"0", b"unknown"])
 @pytest.mark.parametrize("later", [range(0), range(5, 7)])
 def test_a_statement_that_has_missed_a_tombstone_stops(

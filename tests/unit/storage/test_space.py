@@ -204,6 +204,7 @@ def test_an_operation_that_frees_space_overtakes_another_threads_append_that_nee
     assert engine.commit(waiting).offsets == [topic.end_offsets()[0] - 1]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_shuffled", [False, True])
 def test_a_store_that_is_full_of_scheduled_records_delivers_all(
     store: kafkalite.Store, path: Path, manual_clock: ManualClock, is_shuffled: bool

@@ -154,6 +154,7 @@ def test_a_store_that_its_key_index_fills_can_be_emptied(store: Store, path: Pat
     assert store.check().ok
 
 
+@pytest.mark.gate
 def test_a_refused_batch_of_tombstones_does_not_block_smaller_ones(store: Store) -> None:
     keys = fill_with_scattered_keys(store)[:2000]
 

@@ -50,6 +50,7 @@ def test_it_serves_until_a_signal_comes(path: Path, ending: signal.Signals) -> N
         assert store.topic("orders").partition_count == 2
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("ending", ["SIGTERM", "SIGINT", "SIGHUP"])
 def test_a_store_in_memory_prints_its_addresses_and_leaves_nothing(tmp_path: Path, ending: str) -> None:
     command = [sys.executable, "-m", "kafkalite", "serve", ":memory:", "--port", "0", "--registry-port", "0"]

@@ -153,6 +153,7 @@ def test_workers_end_when_their_supervisor_was_killed(waiting: "subprocess.Popen
         time.sleep(0.02)
 
 
+@pytest.mark.gate
 def test_terminal_shows_the_workers_and_the_lag(directory: Path, orders: Path) -> None:
     leader, follower = pty.openpty()
     home = str(Path(kafkalite.__file__).parent.parent)

@@ -200,6 +200,7 @@ def test_the_first_host_does_not_initialize_over_existing_replicas(
     assert not has_backup or "empty directory" in str(healthy.errors.pop("a"))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_a_replica_that_is_ahead_of_the_leader_is_never_replaced(
     healthy: Hosts, tmp_path: Path, *, is_damaged: bool

@@ -50,6 +50,7 @@ def is_member(member: ClusterMember) -> bool:
     return True
 
 
+@pytest.mark.gate
 @needs_etcd
 def test_a_host_reaches_etcd_at_the_new_addresses_of_replaced_hosts(
     members: dict[str, ClusterMember], running: dict[str, EtcdProcess]

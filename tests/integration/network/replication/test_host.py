@@ -172,6 +172,7 @@ def test_settings_are_replicated_and_can_require_every_replica(hosts: Hosts) -> 
         assert follower.overrides(TOPIC, four)["min.insync.replicas"][0] == "4"
 
 
+@pytest.mark.gate
 @needs_etcd
 def test_a_follower_forwards_changes_that_clients_send_to_any_broker(hosts: Hosts) -> None:
     operation = AlterableConfig(name="retention.ms", config_operation=0, value="1000")

@@ -76,6 +76,7 @@ def test_probes_and_counters_through_a_failover(hosts: Hosts, start: Callable[[s
     assert get(ports[leader], "/healthz") == OK
 
 
+@pytest.mark.gate
 def test_followers_report_the_tasks_too(hosts: Hosts, start: Callable[[str], int]) -> None:
     ports = [start(name) for name in "abc"]
     until(lambda: all(get(port, "/readyz") == OK for port in ports))

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 from tests.integration.network.replication.kit import Hosts, needs_etcd
 from tests.kit.disk_search import search_store
@@ -12,6 +14,7 @@ from tests.unit.storage.cleaner.purge_kit import GONE, WAYS, contents, expected_
 pytestmark = needs_etcd
 
 
+@pytest.mark.gate
 def test_all_replicas_are_purged_even_one_that_was_down(hosts: Hosts, tmp_path: Path) -> None:
     with kafkalite.connect(tmp_path / "a") as store:
         remove_in_every_way(store)

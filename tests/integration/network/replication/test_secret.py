@@ -162,6 +162,7 @@ def test_a_secret_can_be_extended_to_another_address(secret: Secret, tmp_path: P
             accepted.result().close()
 
 
+@pytest.mark.gate
 @needs_etcd
 def test_running_hosts_serve_a_renewed_secret(hosts: Hosts, secret: Secret, tmp_path: Path) -> None:
     hosts.start("abc")

@@ -235,6 +235,7 @@ def silenced(server: kafkalite.Server) -> Iterator[None]:
         resumes.set()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("fault", ["silent", "down"])
 @pytest.mark.parametrize("package", [kafkalite, kafkalite.aio], ids=["blocking", "asyncio"])
 def test_calls_keep_to_their_timeouts(

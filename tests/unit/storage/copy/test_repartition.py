@@ -214,6 +214,7 @@ def test_backup_and_repair_keep_the_new_offsets(site: Site, open_store: OpenStor
     assert by_key(other) == expected(70) | {None: [b"intact"]}
 
 
+@pytest.mark.gate
 def test_scheduled_records_are_delivered_to_the_new_partitions(site: Site, manual_clock: ManualClock) -> None:
     topic = site.store.topic("t", partitions=3)
     topic.append_many(
