@@ -351,7 +351,7 @@ def _schedule_ids(batch: CommitBatch, count: int) -> Sequence[bytes]:
         ids = [schedule_id for (schedule_id,) in struct.iter_unpack(f"{ID_SIZE}s", batch.schedule_ids)]
         if due_of_id(max(ids)) <= MAX_DUE_MS:
             return ids
-    raise InvalidRequestError(f"a scheduled batch needs {count} due times, each at most {MAX_DUE_MS}")
+    raise InvalidRequestError(f"a scheduled batch needs {count} schedule ids, each due by {MAX_DUE_MS}")
 
 
 def _result(pending: PendingCommit, call: Call) -> CommitResult:
