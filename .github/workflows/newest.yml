@@ -33,7 +33,7 @@ jobs:
       - run: python dev.py demo
       - run: .venv/bin/uv pip install -p .venv --constraint .ci/constraints.txt -e ".[dev]"
       - name: Unit tests and integrations
-        run: .venv/bin/python -m pytest -q -n auto tests/unit tests/integration/contrib
+        run: .venv/bin/python -m pytest -q -n auto --any-cost tests/unit tests/integration/contrib
       - name: Lint and types
         if: ${{ !cancelled() && matrix.python == '3.11' }}
         run: .venv/bin/ruff check . && .venv/bin/ruff format --check . && .venv/bin/mypy

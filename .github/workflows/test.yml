@@ -36,7 +36,7 @@ jobs:
       - name: Demo
         run: python -m examples.flights
       - name: Unit tests, contract suite, worker pools and examples
-        run: python -m pytest -q -n auto tests/unit tests/integration/contract tests/integration/workers tests/integration/examples/test_examples.py tests/integration/network/client/test_abandoned_clients.py
+        run: python -m pytest -q -n auto --any-cost tests/unit tests/integration/contract tests/integration/workers tests/integration/examples/test_examples.py tests/integration/network/client/test_abandoned_clients.py
       - name: Kills, retention and clients
         if: ${{ !cancelled() }}
         run: python -m pytest -q -n auto --full tests/integration/platforms
@@ -71,7 +71,7 @@ jobs:
         run: sudo apt-get update && sudo apt-get install -y --no-install-recommends etcd-server kcat
       - run: python -m venv .venv && .venv/bin/python -m pip install -e ".[dev]"
       - name: Import rules, public names, packaging and the documentation's examples
-        run: .venv/bin/python -m pytest -q -n auto --dist loadgroup tests/project
+        run: .venv/bin/python -m pytest -q -n auto --any-cost --dist loadgroup tests/project
 
   wheels:
     strategy:

@@ -82,8 +82,7 @@ class Recorder:
     def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Any, Any]:
         """Label a report with its subject, unless the case never runs in the gate."""
         report = yield
-        is_soak = item.nodeid.startswith("tests/soak/")
-        if not is_soak and not is_beyond_the_gate(item):
+        if not is_beyond_the_gate(item):
             report.cost_subject = subject_of(item)
         return report
 
@@ -113,5 +112,7 @@ class Recorder:
 
 
 def is_beyond_the_gate(case: pytest.Item) -> bool:
-    """Return whether a marker keeps a case out of the gate, whatever it costs."""
+    """Return whether a case stays out of the gate whatever it costs, because of its directory or a marker."""
+    if case.nodeid.startswith("tests/soak/"):
+        return True
     return any(marker.name in ("full", "release") for marker in case.iter_markers())

@@ -8,13 +8,14 @@ or, on a remote backend, in the API (blocking or asyncio).
     -m quick      of those, the cheapest ones of `tests/unit`
     --full        another variant of every cheap case; of the costly ones, enough to cover every pair of values
     --release     everything
+    --any-cost    like a plain run, as if every case were cheap
 
 The costs come from `tests/costs.txt`. A test that it does not list is quick.
 """
 
 import hashlib
 import itertools
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable
 from pathlib import Path
 from typing import Final
@@ -32,7 +33,7 @@ LAYOUT_VALUES: Final = ("file", "directory", "memory", "s.klite", "s", "store.kl
 """Tests also use those names for other things, such as a URL's path. So a layout is recognized by its value too."""
 
 Cases = list[pytest.Item]
-Rank = Callable[[pytest.Item], tuple[bool, int]]
+Rank = Callable[[pytest.Item], tuple[int, ...]]
 """A sort key. Among cases that serve equally well, the first in this order is chosen."""
 Choice = tuple[Hashable, ...]
 """The names and values that one `parametrize`, or one fixture with parameters, has given to a case."""
@@ -54,7 +55,7 @@ class Tiers:
         """Return the cases of a plain run. They are the same in every run."""
         chosen_cases = set[pytest.Item]()
         for test_cases in _group_by_test(case for case in cases if not is_beyond_the_gate(case)):
-            variants = _choose_variants(test_cases, _random_rank(seed=0))
+            variants = _choose_variants(test_cases, lambda case: (_random_number(case, seed=0),))
             chosen_cases.update(case for case in variants if self._is_cheap(case))
 
             marked_cases = [case for case in variants if case.get_closest_marker("gate") and not self._is_cheap(case)]
@@ -63,7 +64,11 @@ class Tiers:
 
     def full(self, cases: Cases, seed: int) -> set[pytest.Item]:
         """Return the cases of a full run. It prefers the variants that the gate omits, and each seed chooses others."""
-        rank = _random_rank(seed, last=self.gate(cases))
+        gate_cases = self.gate(cases)
+
+        def rank(case: pytest.Item) -> tuple[int, ...]:
+            # A store in memory exercises the least code, and the gate has enough of those.
+            return case in gate_cases, _layout_of(case) == "memory", _random_number(case, seed)
 
         chosen_cases = set[pytest.Item]()
         for test_cases in _group_by_test(case for case in cases if not case.get_closest_marker("release")):
@@ -89,15 +94,9 @@ def _group_by_test(cases: Iterable[pytest.Item]) -> Iterable[Cases]:
     return cases_by_test.values()
 
 
-def _random_rank(seed: int, last: Iterable[pytest.Item] = ()) -> Rank:
-    """Return an order that all of xdist's workers agree on, and that puts the cases `last` after the others."""
-    last_cases = set(last)
-
-    def rank(case: pytest.Item) -> tuple[bool, int]:
-        digest = hashlib.sha256(f"{seed} {case.name}".encode()).digest()
-        return case in last_cases, int.from_bytes(digest)
-
-    return rank
+def _random_number(case: pytest.Item, seed: int) -> int:
+    """Return a number that all of xdist's workers agree on."""
+    return int.from_bytes(hashlib.sha256(f"{seed} {case.name}".encode()).digest())
 
 
 def _choose_variants(cases: Cases, rank: Rank) -> Cases:
@@ -113,10 +112,18 @@ def _cover_pairs(cases: Cases, rank: Rank) -> Cases:
     pairs_by_case = {case: set(itertools.combinations(_choices(case), 2)) for case in sorted(cases, key=rank)}
     missing_pairs = set[tuple[Choice, Choice]]().union(*pairs_by_case.values())
 
+    uses_by_layout = Counter[object]()
+
+    def merit(case: pytest.Item) -> tuple[int, ...]:
+        # No case is added for the sake of its layout, but the layouts on a disk take turns.
+        layout = _layout_of(case)
+        return len(pairs_by_case[case] & missing_pairs), layout != "memory", -uses_by_layout[layout]
+
     chosen_cases = []
     while missing_pairs:
-        best_case = max(pairs_by_case, key=lambda case: len(pairs_by_case[case] & missing_pairs))
+        best_case = max(pairs_by_case, key=merit)
         missing_pairs -= pairs_by_case.pop(best_case)
+        uses_by_layout[_layout_of(best_case)] += 1
         chosen_cases.append(best_case)
     return chosen_cases
 
@@ -128,12 +135,12 @@ def _choices(case: pytest.Item) -> list[Choice]:
     choices: list[Choice] = [("test",), ("backend", backend)]
 
     for names in _parameter_groups(case):
-        values = [parameters[name] for name in names]
-        is_api = names == ["connect"]
-        if _is_layout(names, values) or (is_api and backend != LOCAL):
-            continue
-        # Values are compared by identity, because they may not be hashable.
-        choices.append((*names, *map(id, values)))
+        is_layout = len(names) == 1 and _is_layout(names[0], parameters[names[0]])
+        is_remote_api = names == ["connect"] and backend != LOCAL
+        if not is_layout and not is_remote_api:
+            # Values are compared by identity, because they may not be hashable.
+            identities = [id(parameters[name]) for name in names]
+            choices.append((*names, *identities))
     return choices
 
 
@@ -151,7 +158,13 @@ def _parameter_groups(case: pytest.Item) -> list[list[str]]:
     return groups + [[name] for name in fixture_names]
 
 
-def _is_layout(names: list[str], values: list[object]) -> bool:
-    if len(names) != 1 or names[0] not in LAYOUT_PARAMETERS:
-        return False
-    return isinstance(values[0], str) and values[0] in LAYOUT_VALUES
+def _layout_of(case: pytest.Item) -> object:
+    """Return the value of a case's layout parameter, or `None`."""
+    for name, value in parameters_of(case).items():
+        if _is_layout(name, value):
+            return value
+    return None
+
+
+def _is_layout(name: str, value: object) -> bool:
+    return name in LAYOUT_PARAMETERS and isinstance(value, str) and value in LAYOUT_VALUES

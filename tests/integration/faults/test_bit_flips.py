@@ -214,7 +214,7 @@ def flip_batch(topic: "kafkalite.Topic[bytes | None, bytes | None]", partition: 
     rest = [record.value for record in topic.read(partition, start=end)]
     assert len([*topic.read(partition, start=base)]) == end - base + len(rest)
     file, start = where(path, found.position)
-    for _, at, _ in flip_each([(file, start, _size(found))], every_bit if path.is_dir() else one_bit):
+    for _, at, _ in flip_each([(file, start, _size(found))], every_bit):
         count(f"read {path.name}", file, at, "bit flip")
         with pytest.raises(CorruptRecordError, match=NAMED):
             next(topic.read(partition, start=base))
@@ -255,8 +255,7 @@ def test_every_bit_of_the_superblock(path: Path, kind: str) -> None:
     slots = min(file.stat().st_size, superblock.SIZE) // superblock.SLOT_SIZE
     answers = {state_of(path): derive(path)}
     with file.open("rb") as stream:
-        bits = every_bit if path.is_dir() else one_bit  # the bytes are the same
-        for _, at, _ in flip_each([(file, 0, slots * superblock.SLOT_SIZE)], bits):
+        for _, at, _ in flip_each([(file, 0, slots * superblock.SLOT_SIZE)], every_bit):
             count(f"superblock {kind} {path.name}", file, at, "bit flip", unit=64)
             state = superblock.read(stream.fileno(), "s")
             assert state is not None

@@ -29,6 +29,10 @@ def test_contract(target, connect): pass
 @mark.parametrize("c", "012")
 def test_product(a, b, c): pass
 
+@mark.parametrize("layout", ["file", "directory", "memory"])
+@mark.parametrize("size", [1, 2])
+def test_costly_layouts(layout, size): pass
+
 @mark.parametrize("a, b, c", ["000", "011", "101", "110", "111"])
 def test_table(a, b, c): pass
 
@@ -39,7 +43,7 @@ def test_kills(kills): pass
 @mark.release
 def test_long(): pass
 """
-COSTS = {f"test_suite.py::{name}": 5.0 for name in ("test_product", "test_table", "test_kills")}
+COSTS = {f"test_suite.py::{name}": 5.0 for name in ("test_product", "test_costly_layouts", "test_table", "test_kills")}
 
 
 @pytest.fixture
@@ -101,6 +105,13 @@ def test_the_full_run_covers_every_pair_of_a_costly_product(cases: list[pytest.I
     assert len(values(full, "test_product")) <= 14
     for names in itertools.combinations("abc", 2):
         assert len(set(values(full, "test_product", *names))) == 9
+
+
+@pytest.mark.parametrize("run_seed", range(5))
+def test_the_costly_cases_of_a_test_take_turns_on_the_disk(cases: list[pytest.Item], run_seed: int) -> None:
+    full = Tiers(COSTS).full(cases, run_seed)
+
+    assert values(full, "test_costly_layouts", "layout") == [("directory",), ("file",)]
 
 
 def test_the_full_run_has_every_row_of_a_table_and_every_backend(cases: list[pytest.Item]) -> None:

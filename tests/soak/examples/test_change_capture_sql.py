@@ -180,7 +180,6 @@ def catch_up_and_compare(store: kafkalite.Store, path: Path, database: str) -> N
     compare("net", "n, ids", "SELECT count(*) AS n, sum(id) AS ids FROM orders")
 
 
-@pytest.mark.release
 @pytest.mark.needs("javac", "mvn", "psql")
 def test_tables_equal_postgres_after_twenty_kills(
     tmp_path: Path, open_to_all: Path, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -59,7 +59,6 @@ def test_kafka_connect_copies_every_change_once(
     assert "changes: {'r': 1, 'c': 1000, 'u': 1001, 'd': 1001}\nlines in the file: 3003\n" in printed
 
 
-@pytest.mark.release
 @pytest.mark.needs("javac", "mvn")
 def test_mirror_maker_copies_both_ways(tmp_path: Path) -> None:
     with apache_kafka.apache_kafka(tmp_path, partitions=1) as broker:
