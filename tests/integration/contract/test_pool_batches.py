@@ -70,6 +70,7 @@ def test_a_batch_that_ends_its_worker_is_halved(store: kafkalite.Store, poison: 
     assert reason in letters(store)[poison]
 
 
+@pytest.mark.gate
 @only("file")
 def test_retry_after_delays_a_whole_batch_and_uses_no_attempt(store: kafkalite.Store) -> None:
     group_of(store, [b"a", b"later", b"b"]).run_batches(handlers.load, retries=0, until="end")

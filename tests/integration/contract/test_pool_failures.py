@@ -150,6 +150,7 @@ def test_job_timeout_holds_in_an_orphan(store: kafkalite.Store, target: str) -> 
         until(lambda: not is_running(orphan))
 
 
+@pytest.mark.gate
 @everywhere
 @both_kinds
 @needs_signals

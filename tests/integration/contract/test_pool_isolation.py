@@ -168,6 +168,7 @@ def test_a_task_of_an_attempt_that_blocks_the_loop_fails_only_that_attempt(
     assert list(letters(store)) == [b"hang"]
 
 
+@pytest.mark.gate
 @only("file")
 @needs_process_list
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a process cannot be found once its parent has exited")

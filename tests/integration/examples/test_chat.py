@@ -105,6 +105,7 @@ def test_only_the_owner_reads_or_stops_a_stream(client: httpx2.Client) -> None:
     assert shown(follow(client, chat_id)) == "a (done)"
 
 
+@pytest.mark.gate
 def test_a_failed_task_ends_its_stream(client: httpx2.Client) -> None:
     assert shown(follow(client, ask(client, "a FAIL"))) == "a (failed)"
 

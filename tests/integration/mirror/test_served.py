@@ -103,6 +103,7 @@ def test_a_reader_continues_only_in_the_same_log(served: Served, event: str) -> 
                 next(records)
 
 
+@pytest.mark.gate
 def test_a_reader_continues_after_its_last_record_was_deleted(served: Served) -> None:
     served.store.topic("t").alter(key_index=True)
     served.store.topic("t").append(b"30", key=b"deleted")

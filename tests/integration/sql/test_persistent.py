@@ -139,6 +139,7 @@ def test_records_after_create_must_not_be_removed_before_the_first_run(store: ka
         assert run(store)["totals"]["read"] == 2
 
 
+@pytest.mark.gate
 def test_a_backlog_in_one_partition_is_not_late(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nor does a partition without records keep windows open."""
     monkeypatch.setattr(chunk, "CHUNK_RECORDS", 2)

@@ -79,6 +79,7 @@ def test_the_owner_replaces_an_index_that_belongs_to_root(home: Path, fork: Fork
     assert fork(append, ANN, home / "s.klite").result() == 4
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("name", ["s.klite", "s"])
 def test_two_users_of_a_group_share_a_store(home: Path, fork: Fork, name: str) -> None:
     path = home / name

@@ -42,6 +42,7 @@ def test_a_timeout_cancels_only_its_task(store: kafkalite.Store, is_queue: bool)
     assert "a timeout after job_timeout=0.5 s" in letters(store)[b"hang"]
 
 
+@pytest.mark.gate
 @both_kinds
 def test_an_awaitable_from_a_plain_function_stops_the_pool_and_keeps_the_record(
     store: kafkalite.Store, is_queue: bool

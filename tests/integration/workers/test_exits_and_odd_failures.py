@@ -54,6 +54,7 @@ def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest
     assert "retrying in 0.07 s" in caplog.text
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("handler", "lifespan"),
     [(handlers.blocking, handlers.blocked_startup), (handlers.concurrent, handlers.waiting_startup)],

@@ -261,6 +261,7 @@ def test_many_uncounted_batches_are_sampled_at_a_constant_cost(tmp_path: Path, m
     assert_flat(costs[0], costs[1], slack=2000)  # The larger store has a few more segments.
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("has_deleted_a_topic", [False, True])
 @pytest.mark.parametrize("large_offsets", [range(300, 3000, 200), range(66, 3000, 734)], ids=["missed", "sampled"])
 def test_sampling_neither_invents_nor_hides_reclaimable_space(

@@ -282,6 +282,7 @@ def test_a_preview_names_the_partition_that_the_group_lacks(api: Api, shop: kafk
     assert "no partition 3 of topic 'orders'" in reason
 
 
+@pytest.mark.gate
 def test_a_confirmation_is_refused_once_its_subject_has_changed(api: Api, shop: kafkalite.Store) -> None:
     def refusal(operation: str, **arguments: object) -> str:
         before = state_of(shop)

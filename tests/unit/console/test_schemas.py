@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pytest
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
 from kafkalite.console.schemas import SchemaOperations
@@ -15,6 +16,7 @@ def avro(*names: str, indent: int | None = None) -> Schema:
     return Schema(json.dumps({"type": "record", "name": "Order", "fields": fields}, indent=indent), "AVRO")
 
 
+@pytest.mark.gate
 def test_subjects_versions_and_diffs(open_store: OpenStore, tmp_path: Path) -> None:
     store = open_store(tmp_path / "shop.klite")
     subjects = SchemaOperations(store)

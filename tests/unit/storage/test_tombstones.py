@@ -167,6 +167,7 @@ def test_a_refused_batch_of_tombstones_does_not_block_smaller_ones(store: Store)
     assert store.check().ok
 
 
+@pytest.mark.gate
 def test_keys_can_be_deleted_after_unknown_ones_have_expired(store: Store, manual_clock: ManualClock) -> None:
     keys = fill_with_scattered_keys(store)
     generator = random.Random(2)

@@ -93,6 +93,7 @@ def test_a_transaction_commits_offsets_after_a_restart(served: kafkalite.Store, 
     assert [partition.committed for partition in served.admin.groups("g")[0].partitions] == [1]
 
 
+@pytest.mark.gate
 def test_a_transaction_times_out_while_its_group_has_no_coordinator(
     served: kafkalite.Store, plain_server: kafkalite.Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ from kafkalite import (
 from tests.unit.network.client.kit import QUICK
 
 
+@pytest.mark.gate
 def test_an_unreachable_host_is_named() -> None:
     with socket.socket() as silent:  # it does not listen, and nobody else can
         silent.bind(("127.0.0.1", 0))

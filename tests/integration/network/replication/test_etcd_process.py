@@ -217,6 +217,7 @@ def test_a_secret_for_other_addresses_is_refused(tmp_path: Path) -> None:
         host.run()
 
 
+@pytest.mark.gate
 @needs_etcd
 def test_an_etcd_that_cannot_start_says_why(
     tmp_path: Path, members: dict[str, ClusterMember], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

@@ -145,6 +145,7 @@ def test_a_replay_that_ends_at_the_committed_offset_is_applied_once(
     assert booked(store) == [20, 30]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("is_sent", [False, True])
 def test_a_kafka_transaction_that_timed_out_is_applied_once(
     store: kafkalite.Store, plain: kafkalite.Store, served: kafkalite.Store, is_sent: bool

@@ -191,6 +191,7 @@ def test_one_large_commit_evicts(work: Workload, tmp_path: Path) -> None:
     assert_equal(tmp_path / "copy", work.model)
 
 
+@pytest.mark.gate
 def test_an_evicted_check_reports_no_damage(work: Workload, tmp_path: Path) -> None:
     verify(work, tmp_path, once(work.overrun))
 

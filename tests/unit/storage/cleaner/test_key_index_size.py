@@ -28,6 +28,7 @@ def assert_retention_is_filled(topic: kafkalite.Topic[Any, Any]) -> None:
     assert 0.98 * RETAINED_KEYS <= len(list(topic.read())) <= 1.08 * RETAINED_KEYS
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     ("key_length", "count", "partitions", "settings"),
     [

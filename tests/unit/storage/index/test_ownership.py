@@ -149,6 +149,7 @@ def test_the_index_grows_during_a_copy(store: Store) -> None:
     assert size_before < index_map.size() <= index_map.length()
 
 
+@pytest.mark.gate
 @pytest.mark.real_time
 @pytest.mark.store("file", durability="none", max_store_bytes=64 << 20)
 def test_in_a_bounded_store_an_append_waits_for_a_copy_only_until_its_timeout(store: Store) -> None:
