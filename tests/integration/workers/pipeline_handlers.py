@@ -11,6 +11,7 @@ The part of a record's value before any "-" says what to do:
 """
 
 import asyncio
+import contextlib
 import contextvars
 import os
 import re
@@ -158,7 +159,11 @@ def count(record: Any, counts: Any, *, tx: Any) -> None:
 
     note("began", record)
     if record.value.startswith(b"overtaken") and values("began").count(record.value.decode()) <= 2:
-        counts.append(counts.get("total").value, key="total")
+        # Writing the same total again outdates the transaction's read. If the other partition commits first, that
+        # outdates it too, and its count must not be overwritten.
+        latest = counts.get("total")
+        with contextlib.suppress(kafkalite.errors.OffsetConflictError):
+            counts.append(latest.value, key="total", expected_key_offset=latest.offset)
         if record.value.endswith(b"raises"):
             raise ValueError("the state is inconsistent")
 
