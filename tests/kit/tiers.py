@@ -31,6 +31,8 @@ UNIT_TESTS: Final = Path(__file__).parents[1] / "unit"
 LAYOUT_PARAMETERS: Final = frozenset({"layout", "path", "place", "suffix", "target"})
 LAYOUT_VALUES: Final = ("file", "directory", "memory", "s.klite", "s", "store.klite", "store", "store/", ".klite", "")
 """Tests also use those names for other things, such as a URL's path. So a layout is recognized by its value too."""
+SIMILAR_BACKENDS: Final = {"replicated": "served", "kafka": "plain"}
+"""A client treats the backends of each pair alike, because only the first pair has kafkalite's extension APIs."""
 
 Cases = list[pytest.Item]
 Rank = Callable[[pytest.Item], tuple[int, ...]]
@@ -101,16 +103,16 @@ def _random_number(case: pytest.Item, seed: int) -> int:
 
 def _choose_variants(cases: Cases, rank: Rank) -> Cases:
     """Return one variant of each of a test's cases, in the order of the cases."""
-    variants_by_case = defaultdict[frozenset[Choice], Cases](list)
+    variants_by_case = defaultdict[tuple[Hashable, ...], Cases](list)
     for case in cases:
-        variants_by_case[frozenset(_choices(case))].append(case)
+        variants_by_case[backend_of(case), *_choices(case)].append(case)
     return [min(variants, key=rank) for variants in variants_by_case.values()]
 
 
 def _cover_pairs(cases: Cases, rank: Rank) -> Cases:
     """Return a few of a test's cases, in which each value of a parameter meets each value of every other one."""
-    pairs_by_case = {case: set(itertools.combinations(_choices(case), 2)) for case in sorted(cases, key=rank)}
-    missing_pairs = set[tuple[Choice, Choice]]().union(*pairs_by_case.values())
+    pairs_by_case = {case: _pairs_of(case) for case in sorted(cases, key=rank)}
+    missing_pairs = set[tuple[Choice, ...]]().union(*pairs_by_case.values())
 
     uses_by_layout = Counter[object]()
 
@@ -128,16 +130,27 @@ def _cover_pairs(cases: Cases, rank: Rank) -> Cases:
     return chosen_cases
 
 
+def _pairs_of(case: pytest.Item) -> set[tuple[Choice, ...]]:
+    """Return what a case covers. Each backend needs a case, but only one of two similar backends meets each value."""
+    backend = backend_of(case)
+    kind_of_backend = SIMILAR_BACKENDS.get(backend, backend)
+
+    pairs: set[tuple[Choice, ...]] = set(itertools.combinations([(kind_of_backend,), *_choices(case)], 2))
+    pairs.add(((backend,),))
+    return pairs
+
+
 def _choices(case: pytest.Item) -> list[Choice]:
-    """Return what a case has in common with its variants: the test, the backend, and the other parameters."""
+    """Return the parameters that a case has in common with its variants, apart from the backend."""
     parameters = parameters_of(case)
     backend = backend_of(case)
-    choices: list[Choice] = [("test",), ("backend", backend)]
 
+    choices: list[Choice] = []
     for names in _parameter_groups(case):
         is_layout = len(names) == 1 and _is_layout(names[0], parameters[names[0]])
         is_remote_api = names == ["connect"] and backend != LOCAL
-        if not is_layout and not is_remote_api:
+        is_remote_target = names == ["target"] and backend != LOCAL
+        if not (is_layout or is_remote_api or is_remote_target):
             # Values are compared by identity, because they may not be hashable.
             identities = [id(parameters[name]) for name in names]
             choices.append((*names, *identities))

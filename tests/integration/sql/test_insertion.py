@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from tests.kit import budget
 
 pytest.importorskip("duckdb")
 
@@ -31,7 +32,7 @@ def test_parameters_may_be_a_list_or_a_tuple(store: kafkalite.Store) -> None:
     assert len(list(store.topic("few").read())) == 1
 
 
-TURNS = 20
+TURNS = budget.size(8, release=20)
 KILLED = """
 import sys, kafkalite
 from kafkalite.formats.tables import chunk
@@ -44,7 +45,7 @@ with kafkalite.connect(sys.argv[1], create=False) as store:
 
 @pytest.mark.full
 def test_killed_many_times_it_writes_what_one_run_writes(tmp_path: Path, seed: int) -> None:
-    """Two statements are killed 40 times in all, at any moment, while records are appended."""
+    """Two statements are killed in each turn, at any moment, while records are appended."""
     chance = random.Random(seed)
     path = tmp_path / "shop.klite"
     items = [f"item {number}" for number in range(20)]

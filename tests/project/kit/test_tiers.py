@@ -33,6 +33,11 @@ def test_product(a, b, c): pass
 @mark.parametrize("size", [1, 2])
 def test_costly_layouts(layout, size): pass
 
+@mark.full
+@mark.parametrize("target", ["served", "replicated", "plain", "kafka"])
+@mark.parametrize("size", [1, 2, 3])
+def test_backends(target, size): pass
+
 @mark.parametrize("a, b, c", ["000", "011", "101", "110", "111"])
 def test_table(a, b, c): pass
 
@@ -112,6 +117,16 @@ def test_the_costly_cases_of_a_test_take_turns_on_the_disk(cases: list[pytest.It
     full = Tiers(COSTS).full(cases, run_seed)
 
     assert values(full, "test_costly_layouts", "layout") == [("directory",), ("file",)]
+
+
+@pytest.mark.parametrize("run_seed", range(5))
+def test_similar_backends_share_the_costly_cases(cases: list[pytest.Item], run_seed: int) -> None:
+    full = Tiers(COSTS).full(cases, run_seed)
+
+    chosen = values(full, "test_backends", "target", "size")
+    assert {target for target, _ in chosen} == {"served", "replicated", "plain", "kafka"}
+    assert sorted(size for target, size in chosen if target in ("served", "replicated")) == [1, 2, 3]
+    assert sorted(size for target, size in chosen if target in ("plain", "kafka")) == [1, 2, 3]
 
 
 def test_the_full_run_has_every_row_of_a_table_and_every_backend(cases: list[pytest.Item]) -> None:
