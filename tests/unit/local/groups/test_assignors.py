@@ -218,7 +218,7 @@ def worlds(draw: st.DrawFn, equal: bool = False) -> tuple[dict[str, MemberSubscr
     return wants, topics
 
 
-FEW = settings(max_examples=60, deadline=None, derandomize=True)
+FEW = settings(max_examples=60, deadline=None)
 
 
 @pytest.mark.parametrize("strategy", ALL)
