@@ -16,7 +16,7 @@ from kafkalite import GroupMetadata, Store, StoreFullError
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Priority
 from kafkalite.storage.journal.segment import FIRST_SIZE
-from tests.conftest import OpenStore
+from tests.conftest import OpenStore, require
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.space_kit import BOUND, VALUE, bounded, fill
 from tests.unit.storage.tombstones_kit import (
@@ -32,6 +32,8 @@ PAGE_FACTOR = mmap.PAGESIZE // 4096
 
 @pytest.fixture
 def store(open_store: OpenStore, path: Path) -> Store:
+    if path.suffix == ".klite":
+        require("holes")  # without them, a file that has reached its bound cannot give space to its index
     return open_store(path, max_store_bytes=BOUND, durability="none")
 
 
