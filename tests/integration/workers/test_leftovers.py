@@ -18,11 +18,11 @@ from kafkalite.workers.leftovers import Leftovers
 SPAWN = multiprocessing.get_context("spawn")
 BLOCK = """
 import os, time
-open({0!r}, "w").close()
+os.mkdir({0!r})
 while os.path.exists({0!r}):
     time.sleep(0.01)
 """
-"""Code that creates a file, and runs until that is removed."""
+"""Code that creates a directory, and runs until that is removed. Windows cannot remove a file that is still open."""
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -115,7 +115,7 @@ def test_a_leftover_counts_for_its_attempt_until_it_ends(handler: Any, tmp_path:
             assert leftovers.any_running()
             assert not neighbor.any_running()
         finally:
-            running.unlink()
+            running.rmdir()
         await until(lambda: not leftovers.any_running())
         await until(lambda: len(asyncio.all_tasks()) == 1)
 
