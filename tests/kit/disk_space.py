@@ -15,7 +15,9 @@ def du(path: Path) -> int:
     entries = list(path.parent.glob(f"{path.name}*"))
     for directory in list(filter(Path.is_dir, entries)):
         entries += directory.rglob("*")
-    return sum(entry.stat().st_blocks * 512 for entry in entries)
+
+    # Windows has no `st_blocks`, and the tests that call this function are skipped there.
+    return sum(entry.stat().st_blocks * 512 for entry in entries)  # type: ignore[attr-defined, unused-ignore]
 
 
 def delete_a_topic(store: kafkalite.Store, kept_mb: int = 1, deleted_mb: int = 5) -> None:
