@@ -109,9 +109,13 @@ def test_a_failed_flush_fails_liveness_until_one_succeeds(
         disk.broken = True
         with pytest.raises(StoreFailedError):
             topic.append(b"a")
-        liveness, reason = get(port, "/healthz")
-        assert liveness == 503
-        assert "not be flushed" in reason
+
+        def reports_the_flush() -> bool:
+            liveness, reason = get(port, "/healthz")
+            return liveness == 503 and "not be flushed" in reason
+
+        # The probe does not wait for the index, so it reports no failure while one of the server's threads reads that.
+        until(reports_the_flush)
         disk.broken = False
         topic.append(b"b")
         assert get(port, "/healthz") == OK
