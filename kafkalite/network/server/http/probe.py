@@ -8,11 +8,14 @@ from kafkalite.network.server.listener import SocketListener
 from kafkalite.network.server.monitoring import BrokerState, Counters
 from kafkalite.storage.engine import Engine
 from kafkalite.system import health
+from kafkalite.system.locks import is_free_within
 
 STUCK_SECONDS: Final = 10.0
 """An event loop that is this late fails the liveness probe."""
 STOPPING_SECONDS: Final = 120.0
 """The limit while the server stops, and waits for its threads."""
+INDEX_WAIT_SECONDS: Final = 0.25
+"""How long a probe waits for another thread's read of the index. By default, Kubernetes gives a probe one second."""
 
 
 class Probe:
@@ -21,6 +24,7 @@ class Probe:
     def __init__(self) -> None:
         self.counters = Counters()
         self._attached: tuple[Broker, SocketListener] | None = None
+        self._last_store_failure = ""
 
     def attach(self, broker: Broker, listener: SocketListener) -> None:
         """Watch a server that is starting. It continues the counters."""
@@ -30,6 +34,7 @@ class Probe:
     def detach(self) -> None:
         """Forget a server that has stopped."""
         self._attached = None
+        self._last_store_failure = ""
 
     def state(self) -> BrokerState:
         """Return the server's state, as the only broker of its store."""
@@ -45,7 +50,8 @@ class Probe:
             return BrokerState(self.counters, failure=failure, not_ready_reason="the server is stopping")
 
         if not failure:
-            failure = _store_failure(broker.engine)
+            failure = _store_failure(broker.engine, self._last_store_failure)
+            self._last_store_failure = failure
         return BrokerState(
             self.counters,
             broker.store,
@@ -56,11 +62,13 @@ class Probe:
         )
 
 
-def _store_failure(engine: Engine) -> str:
+def _store_failure(engine: Engine, last_result: str) -> str:
     """Return why an open store has failed, or an empty string."""
     try:
-        # A backup may hold the index, which is not a failure.
-        if engine.can_read_now() and engine.positions().flush_failed:
+        # A backup may hold the index for a long time, which is neither a failure nor a recovery.
+        if not is_free_within(engine.reading, INDEX_WAIT_SECONDS):
+            return last_result
+        if engine.positions().flush_failed:
             return "the store could not be flushed: check the disk and the kernel log"
     except ClosedError:  # the process is stopping, or replacing its replica
         pass

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import kafkalite
+from kafkalite.api.store import engine_of
 from kafkalite.config import resolved
 from kafkalite.errors import StoreFailedError
 from kafkalite.log import log
@@ -23,7 +24,7 @@ from kafkalite.system import clock, health
 from tests.kit.manual_clock import until
 from tests.kit.probes import get, scrape
 from tests.kit.wire_client import WireClient
-from tests.unit.storage.kit import BadDisk
+from tests.unit.storage.kit import BadDisk, held_by_thread
 
 OK = (200, "ok")
 
@@ -105,20 +106,46 @@ def test_a_failed_flush_fails_liveness_until_one_succeeds(
     store = open_store(path)
     topic = store.topic("t")
     disk = BadDisk(monkeypatch)
+    monkeypatch.setattr(probe_module, "INDEX_WAIT_SECONDS", 60)  # on a busy machine, the server's own reads are slow
     with serve(store, probe), monitored(probe.state) as port:
         disk.broken = True
         with pytest.raises(StoreFailedError):
             topic.append(b"a")
-
-        def reports_the_flush() -> bool:
-            liveness, reason = get(port, "/healthz")
-            return liveness == 503 and "not be flushed" in reason
-
-        # The probe does not wait for the index, so it reports no failure while one of the server's threads reads that.
-        until(reports_the_flush)
+        liveness, reason = get(port, "/healthz")
+        assert liveness == 503
+        assert "not be flushed" in reason
         disk.broken = False
         topic.append(b"b")
         assert get(port, "/healthz") == OK
+
+
+@pytest.mark.parametrize(("is_broken", "status"), [(False, 200), (True, 503)])
+def test_probes_keep_their_result_while_another_thread_holds_the_index(
+    open_store: Callable[..., kafkalite.Store],
+    path: object,
+    probe: Probe,
+    monkeypatch: pytest.MonkeyPatch,
+    is_broken: bool,
+    status: int,
+) -> None:
+    store = open_store(path)
+    topic = store.topic("t")
+    disk = BadDisk(monkeypatch)
+    with serve(store, probe), monitored(probe.state) as port:
+        disk.broken = is_broken
+        with contextlib.suppress(StoreFailedError):
+            topic.append(b"a")
+        until(lambda: get(port, "/healthz")[0] == status)
+
+        monkeypatch.setattr(probe_module, "INDEX_WAIT_SECONDS", 0)
+        with held_by_thread(engine_of(store).reading):
+            liveness, _ = get(port, "/healthz")
+            readiness, _ = get(port, "/readyz")
+        disk.broken = False
+        topic.append(b"b")
+
+    assert liveness == status
+    assert readiness == status
 
 
 def test_requests_and_their_errors_are_counted_by_api(served: kafkalite.Server, port: int) -> None:
