@@ -14,6 +14,7 @@ from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.cleaner.segment_space import _append_state
+from kafkalite.storage.repair import vacuum
 from tests.unit.storage.kit import LOG, flip, frames_of, values
 from tests.unit.storage.repair.vacuum_kit import SEGMENT_BYTES, make, verify_store
 
@@ -123,6 +124,42 @@ def test_a_store_in_use_and_a_damaged_one_stay_as_they_are(open_store: Open, tmp
         kafkalite.vacuum(path)
     assert len(path.read_bytes()) == len(data)
     assert [file.name for file in tmp_path.iterdir() if ".replac" in file.name] == []
+
+
+def open_after(step_name: str, path: Path, open_store: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Open the store as soon as this function of the vacuum returns, as an application that restarts would."""
+    step = getattr(vacuum, step_name)
+
+    def run_and_open(*arguments: Any) -> Any:
+        result = step(*arguments)
+        open_store(path)
+        return result
+
+    monkeypatch.setattr(vacuum, step_name, run_and_open)
+
+
+def test_vacuum_fails_if_the_store_is_opened_with_its_old_index(
+    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That index may still have erased keys."""
+    path = tmp_path / "s"
+    kafkalite.connect(path).close()
+    open_after("_purge", path, open_store, monkeypatch)
+
+    with pytest.raises(StoreBusyError):
+        kafkalite.vacuum(path)
+
+
+def test_vacuum_succeeds_if_the_new_file_is_opened_at_once(
+    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "s.klite"
+    bytes_before = make(path)
+    open_after("_shrink", path, open_store, monkeypatch)
+
+    report = kafkalite.vacuum(path)
+
+    assert report.bytes_after < bytes_before
 
 
 def test_a_directory_store_reports_the_length_of_its_segments(tmp_path: Path) -> None:
