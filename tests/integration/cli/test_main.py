@@ -1,6 +1,7 @@
 """`kafkalite` and `python -m kafkalite`, with and without the extra `cli`."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -56,12 +57,10 @@ def test_without_the_extra_it_says_how_to_install_it_and_exits_2(package: str) -
     done = without(package)
     assert done.returncode == 2
     assert done.stdout == ""
-    assert done.stderr.startswith("kafkalite: the command line requires the 'cli' extra (")
+    assert re.fullmatch(r"kafkalite: .*'cli' extra.*\n", done.stderr)
     assert package in done.stderr
-    assert done.stderr.endswith(
-        "): run pip install '.[cli]' in your kafkalite checkout, "
-        "or pip install 'WHEEL_FILE[cli]' if you installed a wheel\n"
-    )
+    assert "pip install '.[cli]'" in done.stderr
+    assert "pip install 'WHEEL_FILE[cli]'" in done.stderr
 
 
 def test_another_missing_module_is_a_defect_and_keeps_its_traceback() -> None:

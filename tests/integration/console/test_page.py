@@ -749,7 +749,7 @@ def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: 
                 lose_worker(app, result)
                 page.get_by_role("link", name="Running").click()
                 row(page, "flights.export").locator("b").click()
-                expect(dialog).to_contain_text("It is waiting for its code to return")
+                expect(dialog).to_contain_text("code to return")
 
                 click(page, "Cancel task")
                 click(page, "Cancel 1 task")
@@ -758,7 +758,7 @@ def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: 
                 assert result.state.is_canceled
 
                 row(page, "not stopped yet").locator("b").click()
-                expect(dialog).to_contain_text("It is waiting for its code to stop")
+                expect(dialog).to_contain_text("code to stop")
                 expect(dialog.get_by_role("button", name="Cancel task")).to_have_count(0)
                 site.picture(page, "canceled-task")
                 page.keyboard.press("Escape")

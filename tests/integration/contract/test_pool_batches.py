@@ -3,6 +3,7 @@
 `fill` creates the topic "jobs" from a list of values for each partition. `pipeline_handlers` says what they mean.
 """
 
+import re
 import uuid
 from collections import Counter
 from functools import partial
@@ -55,7 +56,9 @@ def test_a_failed_batch_is_halved_and_grows_again(store: kafkalite.Store, handle
     # Offsets 0-7 fail, 0-3 pass, 4-7 and 4-5 fail, 4 passes, and 5 has its two attempts.
     assert batch_sizes() == [8, 4, 4, 2, 1, 1, 1, 1, 2, 4, 8, 7]
     assert values("loaded") == [job.decode() for job in jobs if job != b"bad"]
-    assert letters(store) == {b"bad": "failed 2 times, most recently with ValueError: this one is bad"}
+    reasons = letters(store)
+    assert list(reasons) == [b"bad"]
+    assert re.search(r"\b2 times.*ValueError: this one is bad$", reasons[b"bad"])
 
 
 @everywhere

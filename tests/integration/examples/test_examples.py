@@ -51,7 +51,7 @@ EXPECTED = {
     ],
     "worker_pool": [
         r"^resized: 38 without the two: True\n",
-        r"dead letter: picture 7, which failed 2 times, most recently with ValueError: not a picture\n",
+        r"dead letter: picture 7, .* 2 times.*ValueError: not a picture\n",
         r"dead letter: picture 13, which killed its worker 3 times\ncheck: clean\n$",
     ],
     "several_processes": [

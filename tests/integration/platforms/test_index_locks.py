@@ -2,6 +2,7 @@
 
 import ctypes
 import os
+import re
 import signal
 import time
 from pathlib import Path
@@ -129,9 +130,8 @@ def test_readers_of_different_processes_take_turns_to_claim_a_slot(path: Path) -
 
         def while_locked() -> None:
             child.say("")
-            while not any(
-                f"reader lock is held by process {processes.current()} " in line for line in child.complaints
-            ):
+            complaint = rf"reader lock .*process {processes.current()} "
+            while not any(re.search(complaint, line) for line in child.complaints):
                 assert child.is_running()
                 time.sleep(0.05)
 

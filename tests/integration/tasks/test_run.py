@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import runpy
 import signal
 import sys
@@ -106,7 +107,7 @@ def test_a_burst_finishes_what_it_can_and_reports_the_rest(
     assert f"task job {unknown.id} is still READY" in log
     assert f"task shop.hang {hung.id} timed out" in log
     assert "offset" not in log
-    assert f"using the store {shop.app._connection.location}; the application defines 6 tasks" in log
+    assert re.search(rf"store {re.escape(str(shop.app._connection.location))}\W.* 6 tasks", log)
     assert "failed: WorkerLostError: " in log
     assert "kafkalite.errors.WorkerLostError" not in log
 

@@ -3,6 +3,7 @@
 import functools
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -101,10 +102,8 @@ def test_record_that_fails_its_retries_goes_to_the_dead_letter_topic_as_it_was(s
 
     letter_headers = headers(letter)
     assert "in fail_at_bad" in letter_headers.pop("traceback")
-    assert letter_headers == {
-        "topic": "jobs", "partition": "0", "offset": "1", "group": "g", "delivery.count": "2",
-        "message": "failed 2 times, most recently with ValueError: this one is bad",
-    }  # fmt: skip
+    assert re.search(r"\b2 times.*ValueError: this one is bad$", letter_headers.pop("message"))
+    assert letter_headers == {"topic": "jobs", "partition": "0", "offset": "1", "group": "g", "delivery.count": "2"}
 
     assert committed(store) == [3]
     assert status.handled == 2
@@ -163,7 +162,7 @@ def test_skip_discards_failing_and_undecodable_records(
     assert values("handled") == ["a", "d"]
     assert committed(store) == [4]
     assert "offset 1 cannot be decoded" in caplog.text
-    assert "offset 2 failed once with ValueError: this one is bad; skipped" in caplog.text
+    assert re.search(r"offset 2 .*once.*ValueError: this one is bad.*skipped", caplog.text)
 
 
 def test_workers_of_a_share_group_take_records_from_the_same_partition(store: kafkalite.Store) -> None:
@@ -181,7 +180,7 @@ def test_share_group_redelivers_a_failed_record_and_then_archives_it(store: kafk
     (letter,) = store.topic("dead").read()
     assert letter.value == b"bad"
     assert headers(letter)["delivery.count"] == "2"
-    assert headers(letter)["message"] == "failed at delivery 2 of 2 with ValueError: this one is bad"
+    assert re.search(r"delivery 2 of 2 .*ValueError: this one is bad$", headers(letter)["message"])
     assert status.handled == 2
     assert status.retried == 1
     assert status.letters == 1

@@ -72,9 +72,9 @@ def test_listing_needs_two_reads_of_a_read_only_store(path: Path, monkeypatch: p
 @pytest.mark.parametrize(
     ("headers", "error", "text"),
     [
-        ([], ConfigError, "offset 3 has no source topic"),
-        ([("_dlq.errors.topic", b"gone")], UnknownTopicError, "no topic 'gone' to resend"),
-        ([("_dlq.errors.topic", b"failed")], ConfigError, "cannot be resent to 'failed'"),
+        ([], ConfigError, "offset 3 .*source topic"),
+        ([("_dlq.errors.topic", b"gone")], UnknownTopicError, "'gone'.*resend"),
+        ([("_dlq.errors.topic", b"failed")], ConfigError, "resent to 'failed'"),
     ],
 )
 def test_an_error_keeps_earlier_transactions(

@@ -1,6 +1,7 @@
 """`Topic`, in each storage layout: creation, appends, and existing handles after the topic is altered or deleted."""
 
 import random
+import re
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -284,9 +285,8 @@ def test_a_partition_that_is_not_there_is_refused(store: Store, partition: Any) 
         lambda: producer.send(topic, b"v", partition=partition),
         lambda: producer.send_many(topic, [b"v"], partition=partition),
     ):
-        with pytest.raises(UnknownPartitionError) as caught:
+        with pytest.raises(UnknownPartitionError, match=rf"'t'.*partition {re.escape(repr(partition))}:.* 0 to 2"):
             use()
-        assert f"topic 't' has no partition {partition!r}: use 0 to 2" in str(caught.value)
     producer.close()
     assert topic.end_offsets() == {0: 0, 1: 0, 2: 0}
 

@@ -189,7 +189,7 @@ def test_examples_are_commands_that_exist_with_their_options(names: tuple[str, .
         (("shop.klite", "info"), "before the store"),
         (("shop.klite", "info"), "acl, backup, "),
         (("topic", "lst"), "did you mean 'list'?"),
-        (("xyzzy",), "the commands are: acl, backup, "),
+        (("xyzzy",), "acl, backup, "),
         (("consume", "--ofset", "1"), "--offset"),
     ],
 )

@@ -55,7 +55,7 @@ def test_store_is_distinguished_from_topics(run: Run, orders: Path, monkeypatch:
         (("topic", "create", "orders", "refunds"), {}, "no store was specified"),
         (("backup", "shop.klite"), {}, "Missing argument 'TARGET'"),
         (("group", "seek", "billing", "-o", "0"), {}, "no store was specified"),
-        (("consume", "shop", "orders"), {"KAFKALITE_STORE": "shop.klite"}, "there is no topic 'shop'"),
+        (("consume", "shop", "orders"), {"KAFKALITE_STORE": "shop.klite"}, "no topic 'shop'"),
     ],
 )
 def test_arguments_that_lack_something_are_refused_and_create_nothing(

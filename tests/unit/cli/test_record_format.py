@@ -87,7 +87,7 @@ def test_format_that_cannot_be_read_is_refused(template: str) -> None:
     [
         (r"%k\t%v", b"no tab", "there is no"),
         ("<%v", b"v", "does not begin with '<'"),
-        ("%p %v", b"x y", "'x' is not an integer"),
+        ("%p %v", b"x y", "'x'.*integer"),
         ("%v{hex}", b"abc", "not hexadecimal"),
         ("%v{base64}", b"a*", "not base64"),
         ("%t %v", b"\xff v", "not UTF-8"),

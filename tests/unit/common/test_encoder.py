@@ -1,6 +1,7 @@
 """Record validation in `append`, `append_many`, `send` and `send_many`, in each layout."""
 
 import random
+import re
 from array import array
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -81,7 +82,7 @@ def test_one_byte_more_than_max_message_bytes_is_refused(store: Store, put: Way,
     with pytest.raises(RecordTooLargeError) as caught:
         put(store, topic, **record)
     message = str(caught.value)
-    assert "a record of 101 bytes exceeds max_message_bytes=100 of topic 't'" in message
+    assert re.search(r"record .*\b101 bytes.*max_message_bytes=100 .*topic 't'", message)
     assert "topic.alter(max_message_bytes=" in message
     assert topic.end_offsets() == {0: 0}
 

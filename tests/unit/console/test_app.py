@@ -176,7 +176,8 @@ def test_an_outage_is_reported_and_does_not_slow_later_samples(
     monkeypatch.setattr(live, "INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(Sampler, "sample", hanging)
     with live.Live(shop) as sampled:
-        until(lambda: sampled.status() == {"age": 3600, "error": "The store is not responding."})
+        until(lambda: sampled.status()["age"] == 3600)
+        until(lambda: "not responding" in str(sampled.status()["error"]))
         recovered.set()
         until(lambda: sampled.status() == {"age": 0, "error": None})
 

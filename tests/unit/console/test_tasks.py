@@ -18,5 +18,6 @@ def test_a_running_task_can_be_canceled(tmp_path: Path) -> None:
 
         (row,) = page.tasks("RUNNING", "", "")["rows"]
         assert changed_count == 1
-        assert "canceled, and its code has not stopped yet" in row
+        assert result.state.reason in row
+        assert "not stopped" in result.state.reason
         assert "waiting_for" in page.task("tasks", result.id)

@@ -414,7 +414,7 @@ def test_the_system_check_and_the_pool_name_an_invalid_schedule(store: kafkalite
         ({"ARGS": [1, 2]}, "too many positional arguments"),
         ({"ARGS": ["x" * MAX_VALUE_BYTES]}, "the limit is"),
         ({"KWARGS": {"value": HOUR}}, "timedelta"),
-        ({"args": []}, "there is no option 'args'"),
+        ({"args": []}, "no option 'args'"),
     ]
     check_each(rows, check)
 

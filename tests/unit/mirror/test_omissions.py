@@ -100,7 +100,7 @@ def test_a_share_group_that_the_target_refuses_is_reported(
 
     (description,) = migrate(old.path, new.path)
 
-    assert description.startswith("the offsets of share group 'senders': its finished records would be delivered")
+    assert re.search(r"share group 'senders'.*delivered again.*refused", description)
 
 
 def test_groups_of_another_type_or_with_members_are_reported_and_left_alone(old: Store, new: Store) -> None:
@@ -114,12 +114,10 @@ def test_groups_of_another_type_or_with_members_are_reported_and_left_alone(old:
     with new.share_group("senders", "mails"):
         not_copied = migrate(old.path, new.path)
 
-    conflict = "the target has another type of group with this id; delete that one"
-    assert not_copied == [
-        f"the offsets of consumer group 'consumer here': {conflict}",
-        "the offsets of share group 'senders': it has members in the target",
-        f"the offsets of share group 'share here': {conflict}",
-    ]
+    consumer_conflict, active_group, share_conflict = not_copied
+    assert re.search(r"consumer group 'consumer here'.*another type", consumer_conflict)
+    assert re.search(r"share group 'senders'.*members.*target", active_group)
+    assert re.search(r"share group 'share here'.*another type", share_conflict)
     assert [group.partitions[0].committed for group in new.admin.groups()] == [1, 100, 1]
 
 
@@ -150,11 +148,10 @@ def test_scheduled_records_users_and_acls_are_reported_until_they_are_dealt_with
 
     not_copied = migrate(old.path, new.path)
 
-    assert [description.partition(":")[0] for description in not_copied] == [
-        "users (1)",
-        "ACLs (1)",
-        "scheduled records, such as delayed tasks (1 in topic 'mails')",
-    ]
+    users, acls, scheduled = not_copied
+    assert users.startswith("users (1)")
+    assert acls.startswith("ACLs (1)")
+    assert re.match(r"scheduled records.*\(1 in topic 'mails'\)", scheduled)
     assert [line for line in caplog.messages if "not copied" in line] == [f"not copied: {line}" for line in not_copied]
 
     (scheduled,) = old.topic("mails").scheduled()

@@ -103,7 +103,7 @@ def test_settings_are_set_at_creation_and_later_only_on_request(
     run(a, center, sync_settings=True)
     assert copy.settings == a.topic("t").settings
     assert copy.partition_count == 3
-    assert "changed topic 't' of the target: retention_ms=1000000000, retention_bytes=10000000" in caplog.text
+    assert re.search(r"changed topic 't'.*: retention_ms=1000000000, retention_bytes=10000000", caplog.text)
     add(a)
     run(a, center)
     assert [len(list(copy.read(number))) for number in range(3)] == [15, 9, 0]  # a partition keeps its place
@@ -190,7 +190,7 @@ def test_each_name_of_a_copy_has_its_own_progress(
         a.admin.alter_offsets("g", {TopicPartition("t", 0): 2})
         run(a, center, **options)
         assert_has_all(center, a, copy=copy)
-    assert "topic 't' was copied to 'x.t' before: 'u' gets those records too" in caplog.text
+    assert re.search(r"topic 't'.*'x\.t' before.*'u'", caplog.text)
     (group,) = center.admin.groups()
     assert {partition.topic: partition.committed for partition in group.partitions} == {"x.t": 2, "u": 2, "t": 2}
 

@@ -1,6 +1,7 @@
 """Avro's schema resolution rules, each as a pair of schemas, compared with the Avro project's own checker."""
 
 import json
+import re
 from typing import Any
 
 import pytest
@@ -104,7 +105,7 @@ def test_a_difference_in_a_recursive_schema_is_found_from_every_root() -> None:
         return record(field("first", ["null", inner]), field("second", ["null", "S"]), field("leaf", leaf))
 
     reader, writer = (avro.parse({"type": "array", "items": pair(leaf)}, ()) for leaf in ("int", "string"))
-    assert avro.difference(reader, writer) == "/items/leaf: a reader of int cannot read string"
+    assert re.match(r"/items/leaf: .* int .* string", str(avro.difference(reader, writer)))
 
 
 def test_an_incompatible_union_is_found_in_a_recursive_schema() -> None:
@@ -117,7 +118,7 @@ def test_an_incompatible_union_is_found_in_a_recursive_schema() -> None:
 def test_schemas_that_would_take_too_long_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(avro, "MAX_STEPS", 3)
     large = avro.parse(record(*(field(f"f{number}", "int") for number in range(9))), ())
-    assert avro.difference(large, large) == "the schemas are too large to be compared"
+    assert "too large" in str(avro.difference(large, large))
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """JSON Schema compatibility. A case is a reader schema, a writer schema, and whether the reader accepts all data."""
 
 import random
+import re
 from typing import Any
 
 import jsonschema
@@ -119,7 +120,7 @@ def test_a_referenced_schema_is_compared_and_the_reason_has_a_path() -> None:
     root = closed(city={"$ref": "city#/definitions/name"})
     old, new = (parse(root, city={"definitions": {"name": {"maxLength": limit}}}) for limit in (5, 9))
     assert json_schema.difference(new, old) is None
-    assert json_schema.difference(old, new) == "#/properties/city: maxLength may reject documents that were valid"
+    assert re.match(r"#/properties/city: maxLength .*reject", str(json_schema.difference(old, new)))
 
 
 @pytest.mark.parametrize("old", [OPEN, {**OPEN, "properties": {"item": {}}}])

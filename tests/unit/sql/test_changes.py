@@ -214,7 +214,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT a.n FROM orders a JOIN orders b ON a.n = b.n", "docs/how-to/stream-processing"),
         (
             "SELECT a.n FROM orders a JOIN stock b ON a.n = b.n JOIN orders c ON a.n = c.n",
-            "JOIN orders, which is not compacted",
+            "stream-stream join (JOIN orders",
         ),
         ("SELECT a.n FROM orders a FULL JOIN stock b ON a.n = b.n", "FULL JOIN stock b"),
         ("SELECT a.n FROM orders a, stock b", ", stock b"),

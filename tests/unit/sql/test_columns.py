@@ -4,6 +4,7 @@ import datetime as dt
 import enum
 import json
 import random
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
@@ -258,7 +259,8 @@ def test_declared_columns_never_widen(store: kafkalite.Store) -> None:
         (1, Decimal("10.50"), dt.datetime(2026, 3, 1, 12), ["a"], {"city": "Oslo"}, None, None),  # noqa: DTZ001
         (None, None, None, None, None, "3", None),
     ]
-    assert [row["_error"] for row in rows] == [None, "'orderid' is 2.5, which does not fit the type BIGINT"]
+    assert rows[0]["_error"] is None
+    assert re.fullmatch(r"'orderid'.* 2\.5\b.*BIGINT", rows[1]["_error"])
     assert store.topic("t").to_arrow().read_all()["price"].to_pylist() == [Decimal("10.50"), None]
 
 

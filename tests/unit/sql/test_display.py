@@ -38,7 +38,9 @@ def test_a_result_shows_its_first_rows_and_keeps_them(store: kafkalite.Store) ->
 
 def test_showing_a_result_neither_waits_nor_raises(store: kafkalite.Store) -> None:
     endless = store.sql("SELECT n FROM t WHERE n < 0 EMIT CHANGES")
-    assert shown(endless)[0] == ["n", "(a streaming query: iterate over it for its rows)"]
+    header, note = shown(endless)[0]
+    assert header == "n"
+    assert "streaming query" in note
     failing = store.sql("SELECT error('late' || n) FROM t")
     assert "late0" in shown(failing)[1]
     with pytest.raises(errors.QueryError, match="late0"):

@@ -102,7 +102,7 @@ def test_drop_fences_a_running_query(store: kafkalite.Store) -> None:
         ("INSERT INTO other SELECT * FROM stock EMIT CHANGES", UnsupportedError, "not compacted"),
         ("INSERT INTO stock SELECT item FROM orders EMIT CHANGES", QueryError, "need a key"),
         ("CREATE STREAM other AS SELECT * FROM orders", QueryError, "already has records"),
-        ("CREATE TABLE x AS SELECT n AS _key FROM stock", UnsupportedError, "GROUP BY the new key"),
+        ("CREATE TABLE x AS SELECT n AS _key FROM stock", UnsupportedError, "GROUP BY.*new key"),
         ("CREATE TABLE x AS SELECT _key, count(*) FROM orders GROUP BY _key, item", UnsupportedError, "_key AS id"),
         ("CREATE STREAM x AS SELECT _offset, item FROM orders", QueryError, "rename it with AS"),
         ("CREATE STREAM x AS SELECT _value, item FROM orders", QueryError, "no room for 'item'"),

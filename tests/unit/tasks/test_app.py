@@ -3,6 +3,7 @@
 import asyncio
 import math
 import os
+import re
 import sqlite3
 import threading
 from collections.abc import Collection, Iterable, Sequence
@@ -274,7 +275,7 @@ def test_an_unsupported_return_annotation_is_found_before_the_work(app: Tasks) -
 
     new_app.run_due()
 
-    assert "cannot be converted to JSON" in result.state.reason
+    assert re.search(r"ConfigError.*return value.*JSON.*Connection", result.state.reason)
     with pytest.raises(ConfigError, match="discard_result=True"):
         task.enqueue()
 

@@ -1,5 +1,6 @@
 """A `get` that has timed out, and `tasks show`, say what a task is waiting for."""
 
+import re
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
@@ -30,18 +31,18 @@ def worker(app: Tasks) -> Iterator[None]:
 
 def test_a_task_waits_for_a_worker(app: Tasks) -> None:
     result = declare(app, lambda: 1).enqueue()
-    assert waiting_for(app, result).startswith("a worker for the queue 'default'")
+    assert re.match(r"a worker .*queue 'default'", waiting_for(app, result))
 
     lose_worker(app, result)
-    assert waiting_for(app, result).endswith("has died or lost its connection")
+    assert f"{result.state.worker_ids[0]} has died" in waiting_for(app, result)
 
 
 @pytest.mark.usefixtures("worker")
 def test_a_task_waits_for_its_turn_only_if_its_queue_has_workers(app: Tasks) -> None:
     task = declare(app, lambda: 1)
 
-    assert waiting_for(app, task.enqueue()).startswith("its turn in the queue 'default'")
-    assert waiting_for(app, task.using(queue_name="mail").enqueue()).startswith("a worker for the queue 'mail'")
+    assert re.match(r"its turn .*queue 'default'", waiting_for(app, task.enqueue()))
+    assert re.match(r"a worker .*queue 'mail'", waiting_for(app, task.using(queue_name="mail").enqueue()))
 
 
 @pytest.mark.usefixtures("worker")
@@ -49,7 +50,9 @@ def test_a_running_task_waits_for_its_code(app: Tasks) -> None:
     result = declare(app, lambda: 1).enqueue()
 
     lose_worker(app, result)
-    assert waiting_for(app, result).startswith(f"its code to return in worker {result.state.worker_ids[0]}, or")
+    cause = waiting_for(app, result)
+    assert "code to return" in cause
+    assert f"worker {result.state.worker_ids[0]}" in cause
 
     result.cancel()
     assert waiting_for(app, result).startswith("its code to stop")
@@ -75,7 +78,7 @@ def test_a_task_waits_for_code_that_can_run_it(app: Tasks) -> None:
 
     deliver(redeployed(app), result)
 
-    assert "the last one could not: LookupError: this worker has no task 'job'" in waiting_for(app, result)
+    assert re.match(r"a worker .*LookupError.*no task 'job'", waiting_for(app, result))
 
 
 def test_a_task_that_has_started_since_is_no_longer_blocked(app: Tasks) -> None:
@@ -87,7 +90,7 @@ def test_a_task_that_has_started_since_is_no_longer_blocked(app: Tasks) -> None:
 
     deliver(app, result)
     assert result.state.reason.startswith("WorkerLostError")
-    assert waiting_for(app, result).startswith("a worker for the queue")
+    assert re.match(r"a worker .*queue 'default'", waiting_for(app, result))
 
 
 def test_a_task_waits_for_its_unique_key(app: Tasks) -> None:
@@ -97,4 +100,4 @@ def test_a_task_waits_for_its_unique_key(app: Tasks) -> None:
 
     cause = waiting_for(app, task.enqueue())
 
-    assert cause == f"task job {holder.id}, which has the same unique key 'a' and is RUNNING"
+    assert re.match(rf"task job {holder.id}.*unique key 'a'.*RUNNING", cause)

@@ -3,6 +3,7 @@
 import contextlib
 import contextvars
 import logging
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -93,7 +94,7 @@ def test_a_failing_interceptor_does_not_fail_the_task(
     app.run_due()
 
     assert result.get() == 5
-    assert "around_attempt of the interceptor 'test' failed" in caplog.text
+    assert re.search(r"around_attempt .*'test' failed", caplog.text)
 
 
 def test_each_logged_failure_has_its_exception(app: Tasks, caplog: pytest.LogCaptureFixture) -> None:

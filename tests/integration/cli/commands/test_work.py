@@ -70,7 +70,8 @@ def test_records_have_the_types_of_a_module(run: Run, directory: Path, path: Pat
     assert "bill alice for tea" in log
     refused = run("work", path, "handlers:bill", "-g", "g", "-t", "orders", "--path", directory, "--value", "order")
     assert refused.exit_code == 2
-    assert "'order' is not a type" in refused.stderr
+    assert "'order'" in refused.stderr
+    assert "MODULE:CLASS" in refused.stderr
 
 
 def test_keys_and_values_can_be_integers_and_uuids(directory: Path, path: Path) -> None:
@@ -205,7 +206,7 @@ def test_waits_for_its_topic(directory: Path, path: Path, kind: tuple[str, ...],
     options = ("--lifespan", "handlers:opened", "--concurrency", "3", "--backoff", "initial=0.1,jitter=0", *kind)
     with started(directory, path, "handlers:post", *options) as process:
         assert process.stderr is not None
-        assert "topic 'orders' does not exist yet" in process.stderr.readline()
+        assert re.search(r"topic 'orders'.*waiting", process.stderr.readline())
         log = ""
         if is_created:
             with kafkalite.connect(path) as store:

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import re
 import shutil
 import threading
 from pathlib import Path
@@ -187,7 +188,7 @@ def test_the_first_host_does_not_initialize_over_existing_replicas(
         (tmp_path / "backup").rename(tmp_path / "a")
 
     healthy.start("a")
-    until(lambda: "b, c must first confirm" in healthy.problems()["a"])
+    until(lambda: re.search(r"\bb, c .*confirm", healthy.problems()["a"]))
     healthy.start("bc")
     until(lambda: all("cluster recover" in problem for problem in healthy.problems().values()))
     until(lambda: healthy.roles() == {"a": "waits for the cluster", "b": "follower", "c": "follower"})

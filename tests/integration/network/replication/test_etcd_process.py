@@ -1,6 +1,7 @@
 """The hosts' own etcd, as three processes."""
 
 import contextlib
+import re
 import shutil
 import socket
 import threading
@@ -290,7 +291,7 @@ def test_a_cluster_forms_although_one_host_has_started_its_etcd_alone(
         try:
             running = [pool.submit(host.run) for host in hosts.values()]
             if has_answered:
-                until(lambda: "only on c, which is not a majority" in request_status(first).get("problem", ""))
+                until(lambda: re.search(r"only on c\b.*majority", request_status(first).get("problem", "")))
                 assert not list(tmp_path.glob("[ab]-etcd/data"))
             else:
                 until(lambda: len(request_status(first).get("in_sync", ())) == 3)

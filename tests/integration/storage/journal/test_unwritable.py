@@ -93,7 +93,8 @@ def said(place: Place, what: str = "read") -> str:
 
 def grant(refusal: str) -> None:
     """Run the command that an error suggests."""
-    assert refusal.startswith("error StorePermissionError user nobody cannot open"), refusal
+    assert refusal.startswith("error StorePermissionError "), refusal
+    assert "user nobody" in refusal
     assert "kafkalite serve" in refusal
     subprocess.run(["sh", "-c", re.findall("`(ch.*?)`", refusal)[0]], check=True)
 

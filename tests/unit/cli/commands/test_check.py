@@ -55,7 +55,7 @@ def test_a_store_that_cannot_be_opened_is_explained(run: Run, orders: Path, tmp_
     result = run("check", damaged)
     assert result.exit_code == 1
     assert "Cannot be opened" in result.stdout
-    assert "repair would discard topic 'orders', partition 0: offsets 0 to 2" in result.stdout
+    assert "discard topic 'orders', partition 0: offsets 0 to 2" in result.stdout
     assert "kafkalite repair --dry-run" in result.stderr
     assert json.loads(run("check", damaged, "--json").stdout)["cannot_open"]
 

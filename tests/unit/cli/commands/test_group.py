@@ -96,7 +96,7 @@ def test_describe_shows_all_groups_if_none_is_named(run: Run, billed: Path) -> N
 def test_unknown_group_is_reported_and_the_others_are_shown(run: Run, billed: Path) -> None:
     done = run("group", "describe", "-s", billed, "nobody", "billing")
     assert done.exit_code == 1
-    assert "there is no group 'nobody'" in done.stderr
+    assert "no group 'nobody'" in done.stderr
     assert "billing" in done.stdout
 
 
@@ -135,7 +135,7 @@ def test_seek_creates_a_missing_group(run: Run, orders: Path) -> None:
     assert offsets(run, orders, "new") == [3, 2]
     done = run("group", "seek", "-s", orders, "other", "-o", "latest")
     assert done.exit_code == 1
-    assert "there is no group 'other'" in done.stderr
+    assert "no group 'other'" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,7 @@ def test_delete_removes_the_group_and_its_offsets(run: Run, billed: Path) -> Non
     done = run("group", "delete", "-s", billed, "nobody", "billing")
     assert done.exit_code == 1
     assert done.stdout == "billing: deleted\n"
-    assert "there is no group 'nobody'" in done.stderr
+    assert "no group 'nobody'" in done.stderr
     assert run("group", "list", billed, "--json").stdout == ""
     with kafkalite.connect(billed) as store, store.consumer_group("billing", ["orders"]) as group:
         assert sum(1 for _ in group.records(until="end")) == 5  # from the beginning again

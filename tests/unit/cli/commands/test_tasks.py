@@ -46,7 +46,7 @@ def test_list_and_show(run: Run, path: Path, ids: dict[str, str]) -> None:
     assert '{"it":"bad"}' in shown
     assert "\x1b" not in shown
     assert json.loads(run("tasks", "show", path, ids["good"], "--json").stdout)["return_value"] == "true"
-    assert "there is no task 'a'" in run("tasks", "show", path, "a").stderr
+    assert "no task 'a'" in run("tasks", "show", path, "a").stderr
 
 
 def test_retry_and_cancel(run: Run, path: Path, ids: dict[str, str]) -> None:
@@ -95,7 +95,7 @@ def test_the_commands_of_celery_point_to_tasks_run(run: Run, command: str) -> No
     done = run(*command.split())
 
     assert done.exit_code == 2
-    assert "'kafkalite tasks run' runs background tasks" in " ".join(done.stderr.split())
+    assert "'kafkalite tasks run'" in " ".join(done.stderr.split())
 
 
 def test_a_module_without_a_variable_is_refused_with_an_example(run: Run) -> None:

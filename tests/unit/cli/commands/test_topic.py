@@ -33,7 +33,7 @@ def test_create_continues_after_a_failure_and_fails_at_the_end(run: Run, orders:
     assert json.loads(result.stdout) == {"topic": "new", "result": "created"}
     first, second = result.stderr.splitlines()
     assert first.startswith("kafkalite: topic 'orders' exists")
-    assert second.startswith("kafkalite: the topic name 'bad name' is not valid")
+    assert re.match(r"kafkalite: .*'bad name'.*not valid", second)
 
 
 def test_create_if_not_exists_leaves_what_is_there(run: Run, orders: Path) -> None:
@@ -141,7 +141,7 @@ def test_delete_prompts_for_confirmation(
     monkeypatch.setattr(module, "is_interactive", lambda: True)
     result = run("topic", "delete", "-s", orders, "orders", input=answer)
     assert result.exit_code == 0
-    assert "Delete topic 'orders' and its 5 records?" in result.stderr
+    assert re.search(r"'orders'.* 5 records\?", result.stderr)
     with kafkalite.connect(orders) as store:
         assert store.topics() == left
 

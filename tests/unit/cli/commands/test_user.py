@@ -1,6 +1,7 @@
 """`kafkalite user`."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ def test_a_password_comes_from_standard_input_or_the_environment(
     assert result.output == "user alice added\n"
     assert password_is(orders, "alice", "from a file")
     monkeypatch.setenv("KAFKALITE_PASSWORD", "from there")
-    assert run("user", "add", orders, "alice").output == "user alice has a new password\n"
+    assert re.fullmatch(r"user alice .*new password\n", run("user", "add", orders, "alice").output)
     assert password_is(orders, "alice", "from there")
 
 
@@ -41,4 +42,4 @@ def test_list_and_delete(run: Run, orders: Path) -> None:
     assert json.loads(run("user", "list", orders, "--json").stdout) == {"user": "alice"}
     result = run("user", "delete", orders, "bob")
     assert result.exit_code == 1
-    assert "there is no user 'bob'" in result.stderr
+    assert "no user 'bob'" in result.stderr

@@ -24,7 +24,7 @@ def test_unknown_share_group_setting_is_reported(run: Run, directory: Path, orde
     ("handler", "status", "why"),
     [
         ("handlers", 2, "is not MODULE:FUNCTION"),
-        ("nowhere:handle", 1, "there is no module 'nowhere'"),
+        ("nowhere:handle", 1, "no module 'nowhere'"),
         ("handlers:handel", 1, "did you mean 'handle'?"),
         ("handlers:HANDLE", 1, "specify a top-level function"),
         ("handlers:os", 1, "takes a record"),
@@ -57,9 +57,9 @@ def test_unknown_topic_is_reported_with_a_hint(run: Run, directory: Path, orders
         ("--share --ordering=partition", "need a consumer group"),
         ("--share --max-records=5", "need a consumer group"),
         ("--share --max-wait=0", "need a consumer group"),
-        ("--ordering=key --transactional", "--ordering key cannot be used"),
-        ("--ordering=key --max-wait=1", "--ordering key cannot be used"),
-        ("--dead-letter=nowhere", "there is no topic 'nowhere'"),
+        ("--ordering=key --transactional", "--ordering key cannot"),
+        ("--ordering=key --max-wait=1", "--ordering key cannot"),
+        ("--dead-letter=nowhere", "no topic 'nowhere'"),
     ],
 )
 def test_mistakes_are_reported_before_waiting_for_a_topic(

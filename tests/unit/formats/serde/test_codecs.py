@@ -119,7 +119,7 @@ def test_values_that_never_compare_equal_are_compared_by_fields():
 def test_type_that_cannot_be_read_is_refused_before_the_topic_is_created(open_store):
     store = open_store(":memory:")
     for spec, words in [
-        (Order | make_dataclass("Order", [("id", int)]), "both have the type 'Order'"),
+        (Order | make_dataclass("Order", [("id", int)]), "both .*type 'Order'"),
         (m.Typed | Order, "Typed .*field `type`"),
         (Carrier | Order, "Carrier .*plain dict"),
         (m.Counts | Order, "Counts .*JSON object"),

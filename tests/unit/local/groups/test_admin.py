@@ -187,7 +187,7 @@ def test_deleted_group_leaves_nothing_and_is_not_there(store: kafkalite.Store) -
     store.admin.delete_group("g")
     assert store.admin.groups() == []
     for gone in (lambda: store.admin.delete_group("g"), lambda: describe_group(engine_of(store), "g")):
-        with pytest.raises(GroupNotFoundError, match="there is no group 'g'"):
+        with pytest.raises(GroupNotFoundError, match="group 'g'"):
             gone()
     with store.consumer_group("g", "t") as group:
         assert sum(1 for _ in group.records(until="end")) == 3

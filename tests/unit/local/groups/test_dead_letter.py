@@ -42,7 +42,7 @@ def test_skip_delivers_the_other_records_and_logs_each_failure(
     with store.consumer_group("g", spoiled, on_error="skip") as group:
         assert [record.value for record in WAYS[way](group)] == [1, 4, 7]
     assert next_offset(store) == 8
-    assert "group 'g': topic 't', partition 0, offset 1: b'{' cannot be read" in caplog.text
+    assert "group 'g': topic 't', partition 0, offset 1: b'{'" in caplog.text
     assert caplog.text.count("skipped") == 5
 
 

@@ -1,6 +1,7 @@
 """What a host rejects, and how it waits for a copy of the store. `tests/integration` runs whole clusters."""
 
 import contextlib
+import re
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -105,7 +106,7 @@ def test_a_host_that_gets_no_copy_says_why(
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(host._receive_copy, Mock())
         try:
-            until(lambda: "a does not answer at 127.0.0.1, port 2" in caplog.text)
+            until(lambda: re.search(r"\ba [a-z ]*answer [a-z ]*127\.0\.0\.1, port 2\b", caplog.text))
         finally:
             host.stop()
         waiting.result()

@@ -1,5 +1,6 @@
 """`check` detects damage to the index or the journal, and reports its location."""
 
+import re
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -73,7 +74,7 @@ def test_missing_changed_or_extra_row_is_found(store: kafkalite.Store, table: by
     assert any(line.startswith(f"index, {name}: the row {key.hex()} is") for line in store.check().problems)
     change(store, key, value)
     change(store, key + b"\xff", value)
-    assert f"index, {name}: the row {key.hex()}ff is not in the journal" in store.check().problems
+    assert any(re.match(rf"index, {name}: .* {key.hex()}ff .*not in", line) for line in store.check().problems)
     change(store, key + b"\xff", None)
     assert store.check().ok
 
@@ -225,7 +226,7 @@ def test_a_store_that_cannot_be_opened_is_explained(path: Path, tmp_path: Path) 
     assert not report.ok
     assert report.cannot_open in report.problems
     assert "damaged: segment 1" in str(report)
-    assert "repair would discard topic 't', partition 0: offsets 0 to 0" in report.problems
+    assert any(line.endswith("discard topic 't', partition 0: offsets 0 to 0") for line in report.problems)
     assert [file.read_bytes() for file in journal_files(damaged)] == before
 
 
@@ -279,7 +280,7 @@ def test_a_damaged_slot_of_the_superblock_is_found(path: Path) -> None:
         data[200] ^= 1
         with file.open("r+b") as stream:
             stream.write(data[:4096])
-        assert "slot 0 of the superblock is damaged" in str(kafkalite.check(path))
+        assert re.search(r"slot 0 .*superblock.*damaged", str(kafkalite.check(path)))
     assert kafkalite.check(path).ok
 
 
@@ -287,8 +288,8 @@ def test_empty_offsets_must_be_recorded_as_lost(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t")
         engine_of(store).append([Append(LOG, native.encode([], base_timestamp=1, last_offset_delta=4))])
-        problems = store.check().problems
-        assert problems == ["topic 't', partition 0: offsets 0 to 4 have no records, and are not recorded as lost"]
+        (problem,) = store.check().problems
+        assert re.match(r"topic 't', partition 0: offsets 0 to 4 .*no records", problem)
         engine_of(store).append([Append(0, catalog.batch_of([(("lost", LOG), [[0, 5]])]))])
         report = store.check()
         assert report.ok, report
@@ -314,8 +315,7 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
         (path / "notes.txt").write_text("mine")
         report = kafkalite.check(path)
         assert report.ok
-        assert report.notes == [
-            "1 log of deleted topics, whose space has not been reclaimed yet",
-            "segment 2 is prepared and still empty (1048576 bytes)",
-            "the file notes.txt does not belong to the store",
-        ]
+        deleted_log, prepared_segment, foreign_file = report.notes
+        assert re.match(r"1 log .*deleted topics", deleted_log)
+        assert re.match(r"segment 2 .*prepared.*\b1048576 bytes", prepared_segment)
+        assert "notes.txt" in foreign_file

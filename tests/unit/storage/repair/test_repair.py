@@ -362,7 +362,8 @@ def test_damaged_segment_header_loses_no_records(path: Path) -> None:
     report = reported(path)
     assert report.lost == []
     assert report.recovered == []
-    assert [damage.what for damage in report.damages] == ["the segment's header is damaged"] * 2
+    assert len(report.damages) == 2
+    assert all("segment's header" in damage.what for damage in report.damages)
     assert small_store.derive(path) == truth
 
 

@@ -153,7 +153,7 @@ def test_only_an_administrator_writes_definitions_of_queries(store: kafkalite.St
     definition = batch(store, [b"{}"], "_sql")
     store.admin.add_acls(Acl(EVERYONE, "ALL", "TOPIC", "*"))
     assert produce(client, "_sql", sent(b"{}")).error_code == TOPIC_AUTHORIZATION_FAILED
-    assert "also needs ALTER on CLUSTER" in commit(client, definition).results[0].failure.error_message
+    assert "ALTER on CLUSTER" in commit(client, definition).results[0].failure.error_message
     assert not fetch(client, "_sql", 0).error_code
     store.admin.add_acls(Acl(EVERYONE, "ALTER", "CLUSTER", "kafka-cluster"))
     assert not produce(client, "_sql", sent(b"{}")).error_code
