@@ -138,6 +138,16 @@ def test_a_steady_workload_continues_after_maintenance(
     gateway.work()
 
 
+def test_a_repartition_cleans_first_if_its_copy_only_just_fits(open_store: OpenStore, tmp_path: Path) -> None:
+    """This seed leaves room for the bytes of the copy, but not for the whole segments that it takes."""
+    gateway = Gateway(open_store, tmp_path / "store.klite", seed=6)
+    gateway.work()
+
+    gateway.repartition()
+
+    assert len(gateway.store.topic("archive").end_offsets()) == 3
+
+
 def test_a_vacuum_moves_a_segment_that_is_too_large_for_the_bound(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
     with store.transaction() as transaction:

@@ -77,7 +77,12 @@ def test_a_full_store_refuses_records_keeps_all_and_can_be_consumed_and_trimmed(
     assert disk.path_size(resolve(path).reserve) == space.RESERVE_BYTES
 
 
-@pytest.mark.parametrize("has_holes", [True, False])
+# A single file without holes once kept refusing appends. With a table, the run's seed does not choose the layout.
+@pytest.mark.parametrize(
+    ("path", "has_holes"),
+    [("file", False), ("file", True), ("directory", True), pytest.param("directory", False, marks=pytest.mark.release)],
+    indirect=["path"],
+)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_reopening_a_full_store_does_not_use_up_its_reserve(
     store: kafkalite.Store,
