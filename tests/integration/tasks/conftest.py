@@ -22,9 +22,9 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         assert jobs.app.store.check().ok
 
 
-@pytest.fixture(params=["file", pytest.param("server", marks=pytest.mark.full)])
+@pytest.fixture(params=["file", pytest.param("served", marks=pytest.mark.full)])
 def target(request: pytest.FixtureRequest, site: Site) -> str:
-    """What a pool connects to."""
+    """What a pool connects to. `tests.kit.tiers` recognizes a remote backend by the name "served"."""
     if request.param == "file":
         return site.store.location
     site.start_server()
