@@ -182,6 +182,29 @@ def test_an_outage_is_reported_and_does_not_slow_later_samples(
         until(lambda: sampled.status() == {"age": 0, "error": None})
 
 
+def test_topic_names_are_current_while_a_sample_is_slow(shop: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sample of 100,000 topics takes longer than a request waits for it."""
+    may_finish = threading.Event()
+    sample = Sampler.sample
+
+    def slow_sample(sampler: Sampler, time: float) -> Sample:
+        may_finish.wait(60)
+        return sample(sampler, time)
+
+    monkeypatch.setattr(live, "STALL_SECONDS", 3600)
+    monkeypatch.setattr(live, "INTERVAL_SECONDS", 3600)
+    with api_of(shop, write=True) as api:
+        api("topics")  # This waits for the first sample.
+        with monkeypatch.context() as patch:
+            patch.setattr(Sampler, "sample", slow_sample)
+            patch.setattr(live, "WAIT_SECONDS", 0)
+            api("create_topic", topic="returns", partitions=1, settings={})
+            rows = api("topics")["rows"]
+        may_finish.set()
+
+    assert [row["topic"] for row in rows] == ["orders", "returns"]
+
+
 # Records
 
 
