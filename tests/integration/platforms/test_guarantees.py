@@ -31,6 +31,12 @@ file = open(sys.argv[1])
 print("open", flush=True)
 input()
 """
+CONNECTIONS_WITH_256_DESCRIPTORS = """
+import resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+from kafkalite.network.server.limits import descriptors
+print(descriptors().connections)
+"""
 MORE_SEGMENTS_THAN_DESCRIPTORS = """
 import resource, sys, kafkalite
 from kafkalite.storage.journal import segment
@@ -62,6 +68,14 @@ def test_an_append_to_a_deleted_store_is_not_acknowledged(path: Path) -> None:
         (shutil.rmtree if path.is_dir() else Path.unlink)(path)
         with pytest.raises(StoreGoneError):
             topic.append(b"y")
+
+
+@pytest.mark.needs("limits")
+def test_a_server_raises_the_default_limit_of_macos_on_descriptors() -> None:
+    with procs.python(CONNECTIONS_WITH_256_DESCRIPTORS) as child:
+        (connections,) = child.succeed()
+
+    assert int(connections) > 256
 
 
 @pytest.mark.needs("limits")
