@@ -215,7 +215,7 @@ def configure_hypothesis(config: pytest.Config, run_seed: int) -> None:
 
     hypothesis.settings.register_profile(
         "kafkalite",
-        max_examples=150 if config.getoption("full") else 25,
+        max_examples=budget.size(40, release=150) if config.getoption("full") else 25,
         deadline=None,
         derandomize=config.option.hypothesis_seed is None,
         database=None,

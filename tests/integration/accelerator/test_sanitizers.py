@@ -43,34 +43,34 @@ def sanitized(tmp_path_factory: pytest.TempPathFactory) -> Sanitized:
     return run
 
 
-@pytest.mark.parametrize("count", [500, pytest.param(10_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("count", [500, pytest.param(10_000, marks=pytest.mark.release)])
 def test_commits_are_memory_safe(sanitized: Sanitized, tmp_path: Path, seed: int, count: int) -> None:
     sanitized(
         f"from tests.kit.random_commits import *; compare(Path({str(tmp_path)!r}, 'c'), {seed}, {count}, 'commit')"
     )
 
 
-@pytest.mark.parametrize("cases", [3000, pytest.param(50_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("cases", [3000, pytest.param(50_000, marks=pytest.mark.release)])
 def test_the_check_of_kafka_batches_is_memory_safe(sanitized: Sanitized, seed: int, cases: int) -> None:
     valid = sanitized(f"from tests.unit.formats.records.v2_scan_kit import *; print(compare({seed}, {cases}))")
     assert cases / 10 < int(valid) < cases * 0.9
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("cases", [5000, pytest.param(1_000_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("cases", [5000, pytest.param(1_000_000, marks=pytest.mark.release)])
 def test_the_decoder_is_memory_safe(sanitized: Sanitized, seed: int, cases: int) -> None:
     valid = sanitized(f"from tests.kit.accelerated_reads import *; print(compare_batches({seed}, {cases}))")
     assert cases / 10 < int(valid) < cases * 0.9
 
 
-@pytest.mark.parametrize("cases", [100, pytest.param(3000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("cases", [100, pytest.param(3000, marks=pytest.mark.release)])
 def test_reads_of_a_hostile_store_are_memory_safe(sanitized: Sanitized, seed: int, cases: int, path: Path) -> None:
     sanitized(f"from tests.kit.accelerated_reads import *; compare_hostile(Path({str(path)!r}), {seed}, {cases})")
 
 
 @pytest.mark.timeout(1200)
 @pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")
-@pytest.mark.parametrize("calls", [50_000, pytest.param(1_000_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("calls", [50_000, pytest.param(1_000_000, marks=pytest.mark.release)])
 def test_reads_leak_nothing(seed: int, calls: int, tmp_path: Path) -> None:
     accelerated_reads.check_leaks(tmp_path / "store", seed, calls)
 

@@ -67,7 +67,7 @@ def topic(store: kafkalite.Store) -> Topic:
 
 
 @pytest.mark.parametrize("durability", ["none", "commit"])
-@pytest.mark.parametrize("count", [1500, pytest.param(25_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("count", [1500, pytest.param(25_000, marks=pytest.mark.release)])
 def test_random_operations_give_the_same_journal_rows_and_results(
     path: Path, seed: int, count: int, durability: str
 ) -> None:
