@@ -9,7 +9,7 @@ export KAFKALITE_TOOLS=${KAFKALITE_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/kafkal
 export KAFKALITE_KAFKA_JARS=${KAFKALITE_KAFKA_JARS:-$KAFKALITE_TOOLS/kafka}
 NEWEST_PYTHON=3.15
 
-unset REWRITE PYTHONPATH VIRTUAL_ENV
+unset REWRITE PYTEST_ADDOPTS PYTHONPATH VIRTUAL_ENV
 unset PYTHONDONTWRITEBYTECODE  # otherwise every process that a test starts compiles the package again
 
 say() { printf '\n== %s (at %d s)\n' "$*" "$SECONDS"; }
