@@ -150,7 +150,10 @@ def _choices(case: pytest.Item) -> list[Choice]:
         is_layout = len(names) == 1 and _is_layout(names[0], parameters[names[0]])
         is_remote_api = names == ["connect"] and backend != LOCAL
         is_remote_target = names == ["target"] and backend != LOCAL
-        if not (is_layout or is_remote_api or is_remote_target):
+        if is_layout:
+            # All layouts count as one value. The parameter may have others too, such as a server.
+            choices.append((*names, "any layout"))
+        elif not (is_remote_api or is_remote_target):
             # Values are compared by identity, because they may not be hashable.
             identities = [id(parameters[name]) for name in names]
             choices.append((*names, *identities))

@@ -38,6 +38,10 @@ def test_costly_layouts(layout, size): pass
 @mark.parametrize("size", [1, 2, 3])
 def test_backends(target, size): pass
 
+@mark.full
+@mark.parametrize("place", ["file", "bucket"])
+def test_places(place): pass
+
 @mark.parametrize("a, b, c", ["000", "011", "101", "110", "111"])
 def test_table(a, b, c): pass
 
@@ -127,6 +131,12 @@ def test_similar_backends_share_the_costly_cases(cases: list[pytest.Item], run_s
     assert {target for target, _ in chosen} == {"served", "replicated", "plain", "kafka"}
     assert sorted(size for target, size in chosen if target in ("served", "replicated")) == [1, 2, 3]
     assert sorted(size for target, size in chosen if target in ("plain", "kafka")) == [1, 2, 3]
+
+
+def test_a_value_that_is_no_layout_does_not_replace_the_layouts(cases: list[pytest.Item]) -> None:
+    full = Tiers(COSTS).full(cases, seed=1)
+
+    assert values(full, "test_places", "place") == [("bucket",), ("file",)]
 
 
 def test_the_full_run_has_every_row_of_a_table_and_every_backend(cases: list[pytest.Item]) -> None:
