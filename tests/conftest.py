@@ -22,6 +22,7 @@ import importlib.util
 import os
 import random
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -393,9 +394,19 @@ def seed(request: pytest.FixtureRequest) -> int:
     """A seed that differs between tests, and is the same in every run with the same KAFKALITE_SEED."""
     run_seed = int(os.environ[SEED_VARIABLE])
     test_id = id_of(request.node)
-    options = "".join(f" --{name}" for name in ("full", "release") if request.config.getoption(name))
-    print(f"seed: replay with {SEED_VARIABLE}={run_seed} python -m pytest{options} '{test_id}'")
+    print(f"seed: replay with {replay_command(request.config, test_id)}")
     return run_seed ^ zlib.crc32(test_id.encode())
+
+
+def replay_command(config: pytest.Config, test_id: str) -> str:
+    """Return the shell command that runs one case with the settings of this run."""
+    variables = (SEED_VARIABLE, budget.FACTOR_VARIABLE, "KAFKALITE_PURE_PYTHON")
+    assignments = [f"{name}={os.environ[name]}" for name in variables if name in os.environ]
+
+    options = [f"--{name}" for name in ("full", "release") if config.getoption(name)]
+    if moves := config.getoption("moves"):
+        options.append(f"--moves={moves}")
+    return shlex.join([*assignments, "python", "-m", "pytest", *options, test_id])
 
 
 @pytest.fixture(params=LAYOUTS)

@@ -96,7 +96,7 @@ def test_the_tests_of_the_library_start_no_server() -> None:
 def test_the_library_passes_its_tests_without_the_optional_packages(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
-    """A sample runs the API's tests and imports the others. `--full` runs them all."""
+    """A sample runs the API's tests and imports the others. `--full` runs all their cheap cases."""
     shutil.copytree(PACKAGE, tmp_path / "kafkalite", ignore=lambda at, _: OPTIONAL if Path(at) == PACKAGE else ())
     shutil.copytree(ROOT / "tests", tmp_path / "tests")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)

@@ -52,6 +52,7 @@ def command(*arguments: object) -> procs.Child:
     return procs.Child([sys.executable, "-m", "kafkalite", *map(str, arguments)])
 
 
+@pytest.mark.quick
 def test_sigkill_loses_no_acknowledged_record(open_store: OpenStore, tmp_path: Path) -> None:
     program = "for number in itertools.count():\n    orders.append(number)\n    print(number)"
     with procs.python(OPEN + program, tmp_path / "shop.klite") as writer:
@@ -89,6 +90,7 @@ def test_a_reader_follows_another_process(store: kafkalite.Store, orders: kafkal
 
 
 @pytest.mark.needs("fork")
+@pytest.mark.quick
 def test_a_forked_child_uses_its_parents_store(orders: kafkalite.Topic[bytes, int]) -> None:
     orders.append(1)
     child = Forked(lambda: orders.append(2).offset)
