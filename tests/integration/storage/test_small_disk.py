@@ -73,9 +73,10 @@ def pass_through(tmp_path: Path, name: str, megabytes: int, seed: int) -> dict[s
     return {"records": records, "kills": kills, "used": used, "length": length}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", LAYOUTS)
-@pytest.mark.parametrize("megabytes", [pytest.param(1000, marks=pytest.mark.full)])
-def test_a_gigabyte_passes_through_a_bounded_store(tmp_path: Path, name: str, megabytes: int, seed: int) -> None:
+@pytest.mark.parametrize("megabytes", [200, pytest.param(1000, marks=pytest.mark.release)])
+def test_a_bounded_store_accepts_many_times_its_size(tmp_path: Path, name: str, megabytes: int, seed: int) -> None:
     summary = pass_through(tmp_path, name, megabytes, seed)
     print(summary)
     assert max(summary["used"], summary["length"]) <= BOUND

@@ -8,7 +8,7 @@ import jsonschema
 import pytest
 
 from kafkalite.registry import json_constraints, json_schema
-from tests.kit import json_schemas
+from tests.kit import budget, json_schemas
 
 CLOSED = {"type": "object", "additionalProperties": False}
 OPEN = {"type": "object"}
@@ -154,7 +154,7 @@ def test_a_large_union_is_compared_in_few_steps(monkeypatch: pytest.MonkeyPatch)
 def test_a_validator_confirms_compatibility_results(seed: int, request: pytest.FixtureRequest) -> None:
     generator = random.Random(seed)
     confirmed = 0
-    count = 20_000 if request.config.getoption("--full") else 150
+    count = budget.size(2000, release=20_000) if request.config.getoption("--full") else 150
     for _ in range(count):
         writer = json_schemas.schema(generator)
         reader = json_schemas.changed(generator, writer)
