@@ -834,11 +834,11 @@ class Engine:
         """Return whether `read` would start without waiting, for another thread or to reopen the store after a fork."""
         return not self._needs_reopening and is_free_within(self.index.reading, 0)
 
-    def wait_until_readable(self) -> None:
-        """Block for as long as `read` would have to wait."""
+    def wait_until_readable(self, timeout: float | None = None) -> bool:
+        """Block for as long as `read` would have to wait. Return False after `timeout` seconds."""
         if self._needs_reopening:
             self.check_open()
-        is_free_within(self.index.reading, None)
+        return is_free_within(self.index.reading, timeout)
 
     @property
     def is_active(self) -> bool:

@@ -8,7 +8,6 @@ from kafkalite.network.server.listener import SocketListener
 from kafkalite.network.server.monitoring import BrokerState, Counters
 from kafkalite.storage.engine import Engine
 from kafkalite.system import health
-from kafkalite.system.locks import is_free_within
 
 STUCK_SECONDS: Final = 10.0
 """An event loop that is this late fails the liveness probe."""
@@ -50,8 +49,10 @@ class Probe:
             return BrokerState(self.counters, failure=failure, not_ready_reason="the server is stopping")
 
         if not failure:
-            failure = _store_failure(broker.engine, self._last_store_failure)
-            self._last_store_failure = failure
+            store_failure = _store_failure(broker.engine)
+            if store_failure is not None:
+                self._last_store_failure = store_failure
+            failure = self._last_store_failure
         return BrokerState(
             self.counters,
             broker.store,
@@ -62,12 +63,12 @@ class Probe:
         )
 
 
-def _store_failure(engine: Engine, last_result: str) -> str:
-    """Return why an open store has failed, or an empty string."""
+def _store_failure(engine: Engine) -> str | None:
+    """Return why an open store has failed, or an empty string. `None` means that its index is busy."""
     try:
         # A backup may hold the index for a long time, which is neither a failure nor a recovery.
-        if not is_free_within(engine.reading, INDEX_WAIT_SECONDS):
-            return last_result
+        if not engine.wait_until_readable(INDEX_WAIT_SECONDS):
+            return None
         if engine.positions().flush_failed:
             return "the store could not be flushed: check the disk and the kernel log"
     except ClosedError:  # the process is stopping, or replacing its replica
