@@ -757,7 +757,7 @@ def test_a_task_shows_what_it_waits_for_and_can_be_canceled_while_it_runs(site: 
                 assert result.status == "RUNNING"
                 assert result.state.is_canceled
 
-                row(page, "not stopped yet").locator("b").click()
+                row(page, result.state.reason).locator("b").click()
                 expect(dialog).to_contain_text("code to stop")
                 expect(dialog.get_by_role("button", name="Cancel task")).to_have_count(0)
                 site.picture(page, "canceled-task")
