@@ -124,7 +124,11 @@ def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) ->
 
 @pytest.mark.parametrize(
     ("directory", "path"),
-    [(".", "tests/project/test_dev_script.py"), ("tests", "project/test_dev_script.py"), ("docs", __file__)],
+    [
+        (".", "tests/unit/test_errors.py"),
+        ("tests", "unit/test_errors.py"),
+        ("docs", str(ROOT / "tests/unit/test_errors.py")),
+    ],
     ids=["root", "relative", "absolute"],
 )
 def test_pytest_gets_its_arguments_from_any_directory(directory: str, path: str) -> None:
@@ -134,10 +138,10 @@ def test_pytest_gets_its_arguments_from_any_directory(directory: str, path: str)
         "dev.subprocess.call = lambda command, **options: call([sys.executable, *command[1:]], **options); "
         "sys.exit(dev.main(sys.argv[1:]))"
     )
-    arguments = ["test", "--collect-only", path, "--deselect", "tests/project/test_dev_script.py::test_usage"]
+    arguments = ["test", "--collect-only", path, "--deselect", "tests/unit/test_errors.py::test_message"]
     listed = subprocess.check_output([sys.executable, "-c", code, *arguments], cwd=ROOT / directory, text=True)
-    assert "::test_without_ensurepip" in listed
-    assert "::test_usage_installs_nothing" not in listed
+    assert "::test_error_can_be_pickled" in listed
+    assert "::test_message_is_preserved" not in listed
 
 
 def test_its_tests_include_commit_flush_and_recovery() -> None:

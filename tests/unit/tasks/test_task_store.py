@@ -23,6 +23,7 @@ def test_arguments_are_written_once(app: Tasks) -> None:
     assert len(copies) == 1
 
 
+@pytest.mark.quick
 def test_listing_filters_and_reads_no_more_than_it_needs(
     app: Tasks, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
