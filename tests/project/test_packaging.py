@@ -157,7 +157,12 @@ def test_it_installs_without_a_compiler(dist: Path, tmp_path: Path, monkeypatch:
 
 @pytest.mark.full
 @pytest.mark.needs("micromamba")
-def test_it_installs_and_runs_on_free_threaded_python(dist: Path, tmp_path: Path) -> None:
+def test_it_installs_and_runs_on_free_threaded_python(
+    dist: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A dependency that has no wheel for this Python is compiled. Optimizing zstandard would take minutes.
+    monkeypatch.setenv("CFLAGS", "-O0 -g0 -fno-lto")
+
     packages = "-c", "conda-forge", "python-freethreading=3.14", "pip"
     run("micromamba", "create", "-q", "-y", "-p", tmp_path / "python", *packages, cwd=tmp_path)
     python = tmp_path / "python" / "bin" / "python"
