@@ -1,4 +1,4 @@
-"""Persistent queries over Debezium's change events equal PostgreSQL's aggregates, although they are killed 20 times.
+"""Persistent queries over Debezium's change events equal PostgreSQL's aggregates, although they are killed.
 
 Two connectors capture the same table. One topic is compacted, so queries read it as a table. The other has Debezium's
 default settings and is a stream, in which a record that is processed twice changes the result.
@@ -23,12 +23,11 @@ import pytest
 import kafkalite
 from examples.ecosystem import change_capture
 from kafkalite.errors import UnknownTopicError
-from tests.kit import apache_kafka
+from tests.kit import apache_kafka, budget
 from tests.kit.ports import reserve_port
 from tests.kit.postgres import postgres
 from tests.kit.procs import Child
 
-KILLS: Final = 20
 BACKLOG: Final = 10_000
 """The unread offsets of each topic when a runner starts: more than two chunks."""
 TIMEOUT_SECONDS: Final = 300
@@ -84,7 +83,7 @@ def in_postgres(database: str, query: str) -> list[dict[str, Any]]:
 def wait_until(condition: Callable[[], object], pause_seconds: float = 0.2) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
-        assert time.monotonic() < deadline, "there is no progress"
+        assert time.monotonic() < deadline, f"the condition is still false after {TIMEOUT_SECONDS} s"
         time.sleep(pause_seconds)
 
 
@@ -141,6 +140,9 @@ def positions(store: kafkalite.Store) -> dict[str, int]:
 
 def kill_runner(store: kafkalite.Store, location: str, database: str, name: str, delay_seconds: float) -> bool:
     """Kill a runner soon after the first commit of one query. Return whether that query was still in its backlog."""
+    # The writer can be faster than Debezium. Without this wait, Debezium's lag would grow with each runner.
+    wait_for_debezium(store, database)
+
     before = positions(store)
     while ends(store)[name] - before[name] < BACKLOG:
         psql(database, CHANGES * 5)
@@ -181,12 +183,13 @@ def catch_up_and_compare(store: kafkalite.Store, path: Path, database: str) -> N
 
 
 @pytest.mark.needs("javac", "mvn", "psql")
-def test_tables_equal_postgres_after_twenty_kills(
+def test_tables_equal_postgres_after_kills(
     tmp_path: Path, open_to_all: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Runners alternate between the file and the server. Only a kill in the middle of a backlog counts."""
     path = tmp_path / "shop.klite"
     delays = random.Random(seed)
+    total_kills = budget.size(6, release=20)  # six kill each query once on the file and once on the server
     with postgres(open_to_all) as database, kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
 
         def customers(name: str) -> set[str]:
@@ -202,15 +205,16 @@ def test_tables_equal_postgres_after_twenty_kills(
             assert "leaves" in customers("regulars")
 
             kills = attempts = 0
-            while kills < KILLS:
+            while kills < total_kills:
                 attempts += 1
-                assert attempts <= 5 * KILLS, f"only {kills} kills have interrupted a query"
+                assert attempts <= 5 * total_kills, f"only {kills} kills have interrupted a query"
                 location = f"kafka://{server.bootstrap}" if kills % 2 else str(path)
                 kills += kill_runner(store, location, database, list(QUERIES)[kills % 3], delays.uniform(0, 0.1))
-                psql(
-                    database,
-                    f"LOCK orders; DELETE FROM orders WHERE id = {kills} OR (customer = 'disappears' AND {kills} > 9)",
-                )
+
+                # The customer "leaves" gradually loses 20 of its 30 orders, and "disappears" loses all of them halfway.
+                psql(database, f"LOCK orders; DELETE FROM orders WHERE id <= {20 * kills // total_kills}")
+                if kills >= total_kills // 2:
+                    psql(database, "LOCK orders; DELETE FROM orders WHERE customer = 'disappears'")
 
             catch_up_and_compare(store, path, database)
         assert "disappears" not in customers("totals")
