@@ -80,6 +80,14 @@ def restart(start: Callable[[], Child], limit: int) -> Child:
     pytest.fail(f"all {limit} pools were killed")
 
 
+def count_rebalances_before_the_killer() -> int:
+    """Count the workers that have begun numbered records, and have given up their partition before its killer."""
+    calls = [(value, pid) for event, value, pid in events() if event == "began"]
+    owners = {pid for value, pid in calls if value.isdigit()}
+    last_owners = {pid for value, pid in calls if value == "killer"}
+    return len(owners - last_owners)
+
+
 # max_jobs
 
 
@@ -181,8 +189,11 @@ def test_only_the_record_that_kills_the_pool_becomes_a_dead_letter(
     # With concurrency, a job gets a spare delivery after its five attempts, in which it runs alone.
     max_kills = 6 if is_queue and handler == "concurrent" else 5
 
-    restart(start, limit=max_kills + 1).succeed()
+    restart(start, limit=3 * max_kills).succeed()
 
+    # A rebalance ends a consumer group's search for the killer, so each costs another kill.
+    rebalances = 0 if is_queue else count_rebalances_before_the_killer()
+    assert values("began").count("killer") <= max_kills + rebalances
     assert list(letters(store)) == [b"killer"]
     assert set(values("handled")) == {value.decode() for value in chain.from_iterable(partitions)} - {"killer"}
 
