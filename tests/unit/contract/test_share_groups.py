@@ -1,6 +1,7 @@
 """Share groups behave the same on every target. Apache Kafka refuses what its share consumer cannot do."""
 
 import asyncio
+import threading
 import uuid
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -297,6 +298,38 @@ def test_invalid_arguments(store: Store, jobs: Topic[bytes, int], name: str, for
                 call()
 
         group.accept(record)
+
+
+@only(*CLUSTERS)
+def test_a_client_that_hangs_while_it_closes_is_abandoned(
+    store: Store, jobs: Topic[bytes, int], name: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The client hangs if its first assignment arrives after it has begun to leave the group."""
+    share_consumer = pytest.importorskip("kafkalite.network.client.kafka.share_consumer")
+    close = share_consumer.ShareConsumer.close
+    may_return = threading.Event()
+    has_returned = threading.Event()
+
+    def close_and_hang(consumer: Any) -> None:
+        close(consumer)
+        may_return.wait(PATIENCE)
+        has_returned.set()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(share_consumer.ShareConsumer, "close", close_and_hang)
+        patch.setattr(share_consumer, "CLOSE_SECONDS", 0.5)
+        with store.share_group(name, jobs) as group:
+            [record] = group.poll(timeout=PATIENCE, max_records=1)
+            group.accept(record)
+
+    assert not has_returned.is_set()
+    assert "abandoned" in caplog.text
+
+    may_return.set()
+    assert has_returned.wait(PATIENCE)
+    with store.share_group(name, jobs) as group:
+        [next_record] = group.poll(timeout=PATIENCE, max_records=1)
+    assert next_record.value == 1
 
 
 @only(*CLUSTERS)

@@ -10,6 +10,7 @@ the next records.
 
 import threading
 from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future
 from itertools import groupby, islice
 from typing import Any, Final, NoReturn
 
@@ -18,6 +19,7 @@ from confluent_kafka import admin as kafka
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
 from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
+from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.network.client.failure import failure, translated, unsupported
 from kafkalite.network.client.kafka.cluster import CALL_SECONDS, KafkaCluster, config_changes
@@ -29,6 +31,8 @@ from kafkalite.system.wakeup import NO_LOGS, Wait
 
 WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a canceled task are noticed."""
+CLOSE_SECONDS: Final = 30.0
+"""How long a member that leaves waits for its consumer to close. This is the default of Kafka's Java client."""
 LOCK_DURATION: Final = "share.record.lock.duration.ms"
 DELIVERY_LIMIT: Final = "share.delivery.count.limit"
 GROUP_CONFIGS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
@@ -154,7 +158,40 @@ class KafkaShareMember:
             finally:
                 if exchange.is_last:
                     self._consumer = None
-                    consumer.close()
+                    self._close(consumer)
+
+    def _close(self, consumer: ShareConsumer) -> None:
+        """Close the consumer, or abandon it after `CLOSE_SECONDS`. The acknowledgements have been sent before.
+
+        If its first assignment arrives while it closes, librdkafka 2.16 leaves the group, but accepts the partitions,
+        and waits forever for their removal. Its `close` has no timeout, so another thread makes the call.
+        """
+        outcome: Future[None] = Future()
+
+        def close() -> None:
+            try:
+                consumer.close()
+                outcome.set_result(None)
+            except Exception as error:  # noqa: BLE001  (the caller raises it)
+                outcome.set_exception(error)
+
+        thread = threading.Thread(target=close, name="kafkalite-close-share-consumer", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # Python 3.12 starts no threads while it exits
+            close()
+        else:
+            thread.join(CLOSE_SECONDS)
+
+        if outcome.done():
+            outcome.result()
+        else:
+            rarely.warning(
+                "%s: the Kafka client did not close within %g s, and was abandoned. "
+                "Any records that it still holds are delivered again when their locks expire",
+                self._name,
+                CLOSE_SECONDS,
+            )
 
     def _acknowledge(self, consumer: ShareConsumer, exchange: Exchange) -> None:
         """Send an exchange's acknowledgements, and record in it which of them were refused.
