@@ -71,6 +71,7 @@ KINDS: Final[dict[int, type[KafkaliteError]]] = _FIRST | {
     client_code("ALL_BROKERS_DOWN"): KafkaTimeoutError,
     client_code("RESOLVE"): KafkaTimeoutError,
     client_code("MSG_TIMED_OUT"): OutcomeUnknownError,
+    client_code("INCONSISTENT"): OutcomeUnknownError,
     client_code("AUTHENTICATION"): AuthenticationError,
     client_code("SSL"): AuthenticationError,
     client_code("INVALID_ARG"): ConfigError,

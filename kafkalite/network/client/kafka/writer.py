@@ -6,6 +6,11 @@ calls keep their order.
 
 If the commit of a transaction times out, it is *in doubt*: its client is kept, and repeats the commit before any later
 one. An *append* is the records of a commit for one partition.
+
+A broker accepts any sequence from a producer that it does not know (KAFKA-15591). So if it refuses the first batch, as
+it does while it creates a partition, it may accept the second one. librdkafka concludes that both were stored, and
+reports the lost records as delivered, without offsets. Therefore a client sends its first record for a partition
+alone. A broker can also forget a producer, so a report without an offset counts as an unknown outcome.
 """
 
 import struct
@@ -14,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import nullcontext, suppress
 from functools import partial
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
@@ -51,6 +56,8 @@ TRANSACTION_TIMEOUT_MS: Final = 60_000
 """Kafka's `transaction.timeout.ms`: when the cluster aborts a transaction that was left open."""
 VISIBLE_SECONDS: Final = 1.0
 """How long to wait until readers see a committed transaction. Another open transaction may hide it for longer."""
+NO_OFFSET: Final = -1
+"""The offset of a record whose delivery report has none, as with acks=0."""
 BATCH_OVERHEAD: Final = 61
 RECORD_OVERHEAD: Final = 32
 HEADER_OVERHEAD: Final = 10
@@ -73,9 +80,21 @@ class _Sent:
     def on_delivery(self, error: KafkaError | None, message: Any) -> None:
         if error is None:
             self.timestamp_ms = message.timestamp()[1]
-            self.offsets.append(-1 if message.offset() is None else message.offset())  # None with acks=0
+            self.offsets.append(NO_OFFSET if message.offset() is None else message.offset())
         else:
             self.errors.append(error)
+
+    @property
+    def destination(self) -> tuple[bytes, int]:
+        """The topic's id and the partition."""
+        return self.topic.topic_id, self.partition
+
+    def require_offsets(self) -> None:
+        """Count the records that were reported as delivered without an offset as failed."""
+        if NO_OFFSET in self.offsets:
+            error = KafkaError(client_code("INCONSISTENT"), "the broker has acknowledged only the records after it")
+            self.errors += [error] * self.offsets.count(NO_OFFSET)
+            self.offsets = [offset for offset in self.offsets if offset != NO_OFFSET]
 
     def is_done(self) -> bool:
         return len(self.offsets) + len(self.errors) == self.produced
@@ -116,22 +135,46 @@ class _Client:
         self._batch_size: int = settings["batch_size"]
         self._limiting = threading.Lock()
         """Held while records go to a topic whose `max_message_bytes` a full batch of the client would exceed."""
+        self._is_idempotent = client_settings["enable_idempotence"]
+        self._started: set[tuple[bytes, int]] = set()
+        """The destinations that have stored a record of this client, and therefore check its sequences."""
 
     def send(self, appends: Sequence[_Sent]) -> None:
         """Produce records, and wait for all their delivery reports."""
+        if not self._is_idempotent:
+            self._send(appends)
+            return
+
+        self._send_first_records(appends)
+        self._send([sent for sent in appends if not sent.errors])
+        for sent in appends:
+            sent.require_offsets()
+
+    def _send_first_records(self, appends: Sequence[_Sent]) -> None:
+        """Deliver one record to each partition that does not know this client yet."""
+        first_appends: dict[tuple[bytes, int], _Sent] = {}
+        for sent in appends:
+            if sent.destination not in self._started:
+                first_appends.setdefault(sent.destination, sent)
+
+        self._send(list(first_appends.values()), end=1)
+        self._started.update(destination for destination, sent in first_appends.items() if sent.offsets)
+
+    def _send(self, appends: Sequence[_Sent], end: int | None = None) -> None:
+        """Produce each append's remaining records, or those before the index `end`, and wait for their reports."""
         for sent in appends:
             limit = sent.topic.settings["max_message_bytes"]
             if limit < self._batch_size + BATCH_OVERHEAD:
                 with self._limiting:
                     self._wait(appends)
-                    self._produce(sent, limit)
+                    self._produce(sent, end, limit)
                     self._wait([sent])
             else:
-                self._produce(sent, None)
+                self._produce(sent, end, None)
         self._wait(appends)
 
-    def _produce(self, sent: _Sent, limit: int | None) -> None:
-        """Produce the records of an append, in record batches of at most `limit` bytes.
+    def _produce(self, sent: _Sent, end: int | None, limit: int | None) -> None:
+        """Produce an append's remaining records before the index `end`, in record batches of at most `limit` bytes.
 
         A broker applies `max.message.bytes` to the batch, and the client has one `batch.size` for all topics. So a
         record that might not fit waits until the earlier ones are delivered.
@@ -141,7 +184,8 @@ class _Client:
         )
 
         queued = BATCH_OVERHEAD
-        for _, timestamp_ms, key, value, headers in zip(*sent.columns, strict=True):
+        records = islice(zip(*sent.columns, strict=True), sent.produced, end)
+        for _, timestamp_ms, key, value, headers in records:
             if limit is not None:
                 size = _size(key, value, headers)
                 if queued + size > limit:
