@@ -10,7 +10,6 @@ the next records.
 
 import threading
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import Future
 from itertools import groupby, islice
 from typing import Any, Final, NoReturn
 
@@ -23,6 +22,7 @@ from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.network.client.failure import failure, translated, unsupported
 from kafkalite.network.client.kafka.cluster import CALL_SECONDS, KafkaCluster, config_changes
+from kafkalite.network.client.kafka.hanging_calls import returns_within
 from kafkalite.network.client.kafka.reader import run_of
 from kafkalite.noop import never
 from kafkalite.system import clock, lifecycle
@@ -166,26 +166,7 @@ class KafkaShareMember:
         If its first assignment arrives while it closes, librdkafka 2.16 leaves the group, but accepts the partitions,
         and waits forever for their removal. Its `close` has no timeout, so another thread makes the call.
         """
-        outcome: Future[None] = Future()
-
-        def close() -> None:
-            try:
-                consumer.close()
-                outcome.set_result(None)
-            except Exception as error:  # noqa: BLE001  (the caller raises it)
-                outcome.set_exception(error)
-
-        thread = threading.Thread(target=close, name="kafkalite-close-share-consumer", daemon=True)
-        try:
-            thread.start()
-        except RuntimeError:  # Python 3.12 starts no threads while it exits
-            close()
-        else:
-            thread.join(CLOSE_SECONDS)
-
-        if outcome.done():
-            outcome.result()
-        else:
+        if not returns_within(CLOSE_SECONDS, consumer.close):
             rarely.warning(
                 "%s: the Kafka client did not close within %g s, and was abandoned. "
                 "Any records that it still holds are delivered again when their locks expire",

@@ -16,7 +16,6 @@ alone. A broker can also forget a producer, so a report without an offset counts
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import groupby, islice
@@ -42,6 +41,7 @@ from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.model import GroupMetadata
 from kafkalite.network.client.failure import PURGED, client_code, failure, unsupported
 from kafkalite.network.client.kafka.cluster import ConsumerClient, KafkaCluster, ProducerClient
+from kafkalite.network.client.kafka.hanging_calls import returns_within
 from kafkalite.network.client.kafka.member import KafkaMember
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
@@ -212,24 +212,12 @@ class _Client:
         call. If that does not return, the client cannot abort, and is replaced.
         """
         seconds = min(seconds, TRANSACTION_TIMEOUT_MS / 1000)
-        outcome: Future[None] = Future()
-
-        def call() -> None:
-            try:
-                self.producer.send_offsets_to_transaction(offsets, group, seconds)
-                outcome.set_result(None)
-            except Exception as error:  # noqa: BLE001  (the caller raises it)
-                outcome.set_exception(error)
-
-        thread = threading.Thread(target=call, name="kafkalite-send-offsets", daemon=True)
-        thread.start()
-        thread.join(seconds + 1.0)
-        if not outcome.done():
+        send = partial(self.producer.send_offsets_to_transaction, offsets, group, seconds)
+        if not returns_within(seconds + 1.0, send):
             raise KafkaTimeoutError(
                 f"{what}: the group's coordinator did not respond within {seconds:.0f} s. Nothing was committed: "
                 "repeat the transaction"
             )
-        outcome.result()
 
     def finish_commit(self, seconds: float, what: str) -> None:
         """Repeat the commit of a transaction, which ends it one way or the other. Raises `KafkaTimeoutError`."""
