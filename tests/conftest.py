@@ -53,7 +53,7 @@ from tests.kit import budget, ledger, lock_order
 from tests.kit.apache_kafka import apache_kafka
 from tests.kit.measured_costs import Recorder, read_costs
 from tests.kit.moving_batches import MovingBatches
-from tests.kit.tiers import Tiers
+from tests.kit.tiers import Tiers, may_be_quick
 
 # pytest explains a failed `assert` only in test modules, unless it is told about the kits beside them.
 TESTS = Path(__file__).parent
@@ -261,6 +261,13 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save the time to import modules whose tests would all be deselected."""
+    if config.getoption("markexpr") == "quick" and not may_be_quick(collection_path):
+        return True
+    return None
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` is applied

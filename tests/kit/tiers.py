@@ -5,7 +5,7 @@ target of the contract suite. Two cases are *variants* of each other if they dif
 or, on a remote backend, in the API (blocking or asyncio).
 
     a plain run   one variant of every cheap case, and one case of each test marked `gate`
-    -m quick      of those, the cheapest ones of `tests/unit`
+    -m quick      of those, the cheapest ones of `tests/unit`, without the optional layers
     --full        another variant of every cheap case; of the costly ones, enough to cover every pair of values
     --release     everything
     --any-cost    like a plain run, as if every case were cheap
@@ -13,6 +13,7 @@ or, on a remote backend, in the API (blocking or asyncio).
 The costs come from `tests/costs.txt`. A test that it does not list is quick.
 """
 
+import functools
 import hashlib
 import itertools
 from collections import Counter, defaultdict
@@ -28,6 +29,8 @@ GATE_LIMIT_S: Final = 0.5
 """A case that takes less time than this is cheap."""
 
 UNIT_TESTS: Final = Path(__file__).parents[1] / "unit"
+OPTIONAL_LAYERS: Final = ("cli", "console", "contrib", "mirror", "network", "registry", "sql")
+"""Directories of `tests/unit` that are not quick, so that the README's command keeps its budget on a slow machine."""
 LAYOUT_PARAMETERS: Final = frozenset({"layout", "path", "place", "suffix", "target"})
 LAYOUT_VALUES: Final = ("file", "directory", "memory", "s.klite", "s", "store.klite", "store", "store/", ".klite", "")
 """Tests also use those names for other things, such as a URL's path. So a layout is recognized by its value too."""
@@ -49,9 +52,7 @@ class Tiers:
 
     def is_quick(self, case: pytest.Item) -> bool:
         """Return whether the README's command runs this case, provided that the gate has it."""
-        if case.path.is_relative_to(UNIT_TESTS / "contrib"):
-            return False  # that command does not install the frameworks
-        return case.path.is_relative_to(UNIT_TESTS) and self._cost_s(case) < QUICK_LIMIT_S
+        return may_be_quick(case.path) and self._cost_s(case) < QUICK_LIMIT_S
 
     def gate(self, cases: Cases) -> set[pytest.Item]:
         """Return the cases of a plain run. They are the same in every run."""
@@ -86,6 +87,13 @@ class Tiers:
 
     def _cost_s(self, case: pytest.Item) -> float:
         return self._costs.get(subject_of(case), 0)
+
+
+@functools.cache
+def may_be_quick(path: Path) -> bool:
+    """Return whether a file or a directory has unit tests of the core library."""
+    is_optional = any(path.is_relative_to(UNIT_TESTS / layer) for layer in OPTIONAL_LAYERS)
+    return path.is_relative_to(UNIT_TESTS) and not is_optional
 
 
 def _group_by_test(cases: Iterable[pytest.Item]) -> Iterable[Cases]:
