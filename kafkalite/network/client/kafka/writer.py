@@ -97,7 +97,7 @@ class _Sent:
             self.offsets = [offset for offset in self.offsets if offset != NO_OFFSET]
 
     def is_done(self) -> bool:
-        return len(self.offsets) + len(self.errors) == self.produced
+        return len(self.offsets) + len(self.errors) >= self.produced
 
 
 class _Client:
@@ -138,30 +138,49 @@ class _Client:
         self._is_idempotent = client_settings["enable_idempotence"]
         self._started: set[tuple[bytes, int]] = set()
         """The destinations that have stored a record of this client, and therefore check its sequences."""
+        self._starting = threading.Lock()
+        """Held while first records are in flight, so that no other thread sends a second one."""
+        self._timeout_seconds = timeout_ms / 1000
 
     def send(self, appends: Sequence[_Sent]) -> None:
         """Produce records, and wait for all their delivery reports."""
-        if not self._is_idempotent:
-            self._send(appends)
-            return
+        # Another thread may start a partition at any time. Its appends must stay in one list, to keep their order.
+        unstarted = {sent.destination for sent in appends} - self._started if self._is_idempotent else set()
+        ready_appends = [sent for sent in appends if sent.destination not in unstarted]
+        waiting_appends = [sent for sent in appends if sent.destination in unstarted]
 
-        self._send_first_records(appends)
-        self._send([sent for sent in appends if not sent.errors])
-        for sent in appends:
-            sent.require_offsets()
+        self._produce_all(ready_appends)
+        if waiting_appends:
+            self._start(waiting_appends)
+            self._produce_all([sent for sent in waiting_appends if not sent.errors])
+        self._wait(appends)
 
-    def _send_first_records(self, appends: Sequence[_Sent]) -> None:
-        """Deliver one record to each partition that does not know this client yet."""
-        first_appends: dict[tuple[bytes, int], _Sent] = {}
-        for sent in appends:
-            if sent.destination not in self._started:
-                first_appends.setdefault(sent.destination, sent)
+        if self._is_idempotent:
+            for sent in appends:
+                sent.require_offsets()
 
-        self._send(list(first_appends.values()), end=1)
-        self._started.update(destination for destination, sent in first_appends.items() if sent.offsets)
+    def _start(self, appends: Sequence[_Sent]) -> None:
+        """Deliver one record to each of these appends' partitions, unless another thread has done so by now."""
+        deadline = Deadline(self._timeout_seconds)
+        with self._starting:
+            first_appends: dict[tuple[bytes, int], _Sent] = {}
+            for sent in appends:
+                if sent.destination not in self._started:
+                    first_appends.setdefault(sent.destination, sent)
 
-    def _send(self, appends: Sequence[_Sent], end: int | None = None) -> None:
-        """Produce each append's remaining records, or those before the index `end`, and wait for their reports."""
+            if not deadline.passed():
+                self._produce_all(list(first_appends.values()), end=1)
+                self._wait(appends)
+                self._started.update(sent.destination for sent in appends if sent.offsets)
+
+        # During an outage, the other records would otherwise wait for a whole timeout of their own.
+        if deadline.passed():
+            for sent in appends:
+                if sent.destination not in self._started and not sent.errors:
+                    sent.errors.append(KafkaError(client_code("MSG_TIMED_OUT")))
+
+    def _produce_all(self, appends: Sequence[_Sent], end: int | None = None) -> None:
+        """Produce each append's remaining records, or those before the index `end`."""
         for sent in appends:
             limit = sent.topic.settings["max_message_bytes"]
             if limit < self._batch_size + BATCH_OVERHEAD:
@@ -171,7 +190,6 @@ class _Client:
                     self._wait([sent])
             else:
                 self._produce(sent, end, None)
-        self._wait(appends)
 
     def _produce(self, sent: _Sent, end: int | None, limit: int | None) -> None:
         """Produce an append's remaining records before the index `end`, in record batches of at most `limit` bytes.

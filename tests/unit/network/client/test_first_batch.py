@@ -6,13 +6,17 @@ librdkafka then reports both as delivered. The server here imitates that.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, cast
 
 import pytest
 
 import kafkalite
+from kafkalite import config
 from kafkalite.common.operation import Operation
 from kafkalite.errors import KafkaTimeoutError, OutcomeUnknownError
+from kafkalite.formats.records.native import Columns
+from kafkalite.network.client.kafka.writer import _Client, _Sent
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.apis import produce
 from kafkalite.network.server.error_code import RefusalError
@@ -89,3 +93,32 @@ def test_a_send_fails_if_a_broker_that_forgot_its_producer_skips_it(
 
     assert isinstance(error, OutcomeUnknownError)
     assert [record.value for record in served.topic("t").read()] == [b"1", *VALUES[1:]]
+
+
+def test_threads_wait_for_the_first_record_of_their_partition(
+    served: kafkalite.Store, plain: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plain.topic("other").append(b"creates the client that the threads share")
+    topic = plain.topic("t")
+    refuse_next_batch(monkeypatch)
+
+    with ThreadPoolExecutor(len(VALUES)) as threads:
+        offsets = [metadata.offset for metadata in threads.map(topic.append, VALUES)]
+
+    stored_values = [record.value for record in served.topic("t").read()]
+    assert [stored_values[offset] for offset in offsets] == VALUES
+
+
+def test_batches_time_out_together_with_the_first_record(
+    plain_server: kafkalite.Server, plain: kafkalite.Store
+) -> None:
+    topic = plain._handle.backend.topics.get(plain.topic("t").name)
+    settings = config.resolved("producer", {"delivery_timeout_ms": 100})
+    client = _Client(cast("Any", plain._handle.backend)._cluster, settings)
+    first, second = (_Sent(topic, 0, Columns([0], [1], [None], [value], [()])) for value in (b"1", b"2"))
+    plain_server.close()
+
+    client.send([first, second])
+
+    assert second.errors == first.errors
+    assert second.produced == 0
