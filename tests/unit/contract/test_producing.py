@@ -113,3 +113,23 @@ def test_many_records_are_appended_together(store: kafkalite.Store) -> None:
         topic.append_many(["d", 5])  # type: ignore[list-item]
     assert topic.append_many([]) == {}
     assert len(list(topic.read())) == 3  # d was refused together with the invalid value
+
+
+@pytest.mark.parametrize("change", ["altered", "created again"])
+def test_clients_that_have_used_a_topic_write_to_its_added_partitions(store: kafkalite.Store, change: str) -> None:
+    topic = store.topic("t")
+    with store.producer() as producer:
+        topic.append(b"old")
+        topic.append_many([b"old", b"old"])
+        producer.send(topic, b"old").result()
+        if change == "altered":
+            topic.alter(partitions=2)
+        else:
+            store.delete_topic("t")
+            topic = store.topic("t", partitions=2)
+
+        topic.append(b"1", partition=1)
+        topic.append_many([b"2", b"3"], partition=1)
+        producer.send(topic, b"4", partition=1).result()
+
+    assert [record.value for record in topic.read() if record.partition == 1] == [b"1", b"2", b"3", b"4"]
