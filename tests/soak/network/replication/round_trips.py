@@ -41,9 +41,11 @@ class Writer:
         self.acknowledged: list[Append] = []
         self.unknown: list[str] = []
         """The values whose append raised an error. They may be stored, but not twice."""
+        # The writers connect one at a time. A SCRAM login takes much CPU, so on a busy machine four at once time out.
+        self._store = kafkalite.connect(URL, config=LOGIN)
 
     def append_until(self, stopping: threading.Event) -> None:
-        with kafkalite.connect(URL, config=LOGIN) as store:
+        with self._store as store:
             log = store.topic("log", value=str, create=False)
             numbers = itertools.count()
             while not stopping.is_set():
