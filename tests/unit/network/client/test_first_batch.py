@@ -56,6 +56,7 @@ def send(store: kafkalite.Store) -> list[int]:
     return [delivery.result().offset for delivery in deliveries]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("write", [append_many, send])
 def test_a_refused_first_batch_is_sent_again(
     served: kafkalite.Store, plain: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, write: Write
