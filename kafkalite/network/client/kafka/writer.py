@@ -201,7 +201,6 @@ class _Client:
             self.producer.produce, sent.topic.name, partition=sent.partition, on_delivery=sent.on_delivery
         )
 
-        has_refreshed = False
         queued = BATCH_OVERHEAD
         records = islice(zip(*sent.columns, strict=True), sent.produced, end)
         for _, timestamp_ms, key, value, headers in records:
@@ -211,27 +210,26 @@ class _Client:
                     self._wait([sent])
                     queued = BATCH_OVERHEAD
                 queued += size
+            needs_lookup = False
             while True:
                 try:
+                    if needs_lookup:
+                        # By itself, the library notices added partitions only after five minutes.
+                        self.producer.list_topics(sent.topic.name, timeout=min(self._timeout_seconds, STALL_SECONDS))
                     produce(value=value, key=key, timestamp=timestamp_ms, headers=list(headers))
                     break
                 except BufferError:
                     self._poll()
                 except KafkaException as error:
-                    if error.args[0].code() == client_code("UNKNOWN_PARTITION") and not has_refreshed:
-                        has_refreshed = True
-                        self._refresh_partitions(sent.topic.name)
+                    is_unknown_partition = error.args[0].code() == client_code("UNKNOWN_PARTITION")
+                    if is_unknown_partition and not needs_lookup and not sent.errors:
+                        needs_lookup = True
                         continue
                     sent.errors.append(error.args[0])
                     if error.args[0].fatal() or error.args[0].code() == client_code("FATAL"):
                         self.is_broken = True
                     break
             sent.produced += 1
-
-    def _refresh_partitions(self, topic_name: str) -> None:
-        """Have the library look up a topic. By itself, it notices added partitions only after five minutes."""
-        with suppress(KafkaException):  # the record then fails with its own error
-            self.producer.list_topics(topic_name, timeout=min(self._timeout_seconds, STALL_SECONDS))
 
     def send_offsets(self, offsets: list[TopicPartition], group: object, seconds: float, what: str) -> None:
         """Add a group's offsets to the transaction. Raises `KafkaException` or `KafkaTimeoutError`.

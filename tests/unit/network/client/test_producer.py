@@ -1,9 +1,14 @@
 """Records that a cluster does not accept."""
 
+from unittest.mock import patch
+
 import pytest
+from confluent_kafka import KafkaError, KafkaException
 
 import kafkalite
-from kafkalite.errors import DeliveryError, RecordTooLargeError
+from kafkalite.errors import DeliveryError, KafkaTimeoutError, RecordTooLargeError
+from kafkalite.network.client.failure import client_code
+from kafkalite.network.client.kafka.cluster import ProducerClient
 from tests.kit.races import paused_after_outcome
 
 
@@ -45,3 +50,15 @@ def test_flush_does_not_report_a_callback_that_has_returned(plain: kafkalite.Sto
         producer.send(plain.topic("t"), b"x").add_done_callback(lambda _: None)
         producer.flush()
         producer.flush(0)
+
+
+def test_an_added_partition_is_not_called_unknown_during_an_outage(plain: kafkalite.Store) -> None:
+    topic = plain.topic("t")
+    topic.append(b"old")
+    topic.alter(partitions=2)
+    outage = KafkaException(KafkaError(client_code("TIMED_OUT")))
+
+    with patch.object(ProducerClient, "list_topics", side_effect=outage), pytest.raises(KafkaTimeoutError):
+        topic.append(b"refused", partition=1)
+
+    assert topic.append(b"new", partition=1).offset == 0
