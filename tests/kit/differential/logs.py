@@ -226,5 +226,5 @@ SCENARIOS = {scenario.__name__: scenario for scenario in (produce, unusual_batch
 
 def _gzip(data: bytes) -> bytes:
     """Compress to the same bytes on all platforms: byte 9 of the header names the operating system."""
-    compressed = gzip.compress(data, mtime=0)
+    compressed = gzip.compress(data, compresslevel=9, mtime=0)
     return compressed[:9] + b"\x03" + compressed[10:]
