@@ -22,8 +22,6 @@ from kafkalite.network.server.apis import produce
 from kafkalite.network.server.error_code import RefusalError
 from kafkalite.storage import commit
 
-pytestmark = pytest.mark.real_time
-
 VALUES = [bytes([number]) * 600_000 for number in range(3)]
 """Each needs a batch of its own."""
 REFUSAL_DELAY_S = 0.1
