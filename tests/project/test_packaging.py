@@ -6,6 +6,7 @@ The tests of the distributions need the `build` package and access to a package 
 import ast
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -37,7 +38,7 @@ SDIST_CONTENTS = {
 }
 GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.(pyc|so)$|\.klite(-|$)")
 
-pytestmark = pytest.mark.xdist_group("packaging")  # two builds must not share the checkout
+pytestmark = pytest.mark.xdist_group("packaging")  # one worker runs these tests, so that they share one build
 
 
 def find_in_project(pattern: re.Pattern[str]) -> list[tuple[Path, str]]:
@@ -99,8 +100,17 @@ def test_extras_in_error_messages_exist() -> None:
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the sdist and the wheel. By default, `build` makes the wheel from the sdist."""
+    # A build writes to its source directory, so it gets a copy of the checkout. The copy leaves out what is large,
+    # or is written by other tests meanwhile. It has a sample of each instead, which must not reach the sdist.
+    source = tmp_path_factory.mktemp("source") / "kafkalite"
+    ignored = shutil.ignore_patterns(".git", ".venv", ".hypothesis", ".*_cache", "__pycache__", ".coverage*")
+    shutil.copytree(ROOT, source, ignore=ignored)
+    for name in (".venv/site.py", ".hypothesis/example", ".mypy_cache/meta.json", "tests/__pycache__/conftest.pyc"):
+        (source / name).parent.mkdir()
+        (source / name).touch()
+
     directory = tmp_path_factory.mktemp("dist")
-    run(sys.executable, "-m", "build", "--outdir", directory, ROOT, cwd=directory)
+    run(sys.executable, "-m", "build", "--outdir", directory, source, cwd=directory)
     return directory
 
 
