@@ -52,6 +52,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
     automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
+    With auto-commit, requesting records inside a transaction of the same store raises `TransactionStateError`.
 
     No offset is committed before the earlier sends of this process's producers are stored, as in Kafka Streams. If such
     a send fails, and the program does not take the error from it, reading, committing and closing raise
@@ -277,6 +278,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
+        self._sync._check_delivery()
         with self._closer:
             records = await self._call_queue.take(take, timeout, self._put_back, self._closer.check_open)
             # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
@@ -384,6 +386,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
     async def __anext__(self) -> Record[K, V]:
         if self._delivered_count == self._max_records:
             # This request takes no record, but it still confirms the previous one.
+            self._group._sync._check_delivery()
             with self._group._closer:
                 confirm = partial(self._group._checked_sync()._confirm, self)
                 await self._group._call_queue.call(confirm)

@@ -1,7 +1,8 @@
 """Turns a method of the blocking API into a coroutine method: `topics = in_thread(sync.Store.topics)`.
 
 The result has the signature and docstring of the blocking method, for type checkers and editors too. The functions
-differ only in where the call runs. With each, canceling the task does not stop the call.
+differ only in where the call runs. With each, canceling the task does not stop the call. The call has the
+task's context variables, so it knows which transaction encloses it.
 
 A signature that uses the type variables of its class, or has overloads, must be written out instead.
 """
@@ -21,7 +22,7 @@ Forwarded: TypeAlias = Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
 
 def in_thread(method: Blocking[P, T], pool: str = COMMITS) -> Forwarded[P, T]:
     """Run the method in one of the store's thread pools."""
-    return _forwarded(method, lambda self, work: self._context.threads.call(work, pool))
+    return _forwarded(method, lambda self, work: self._context.threads.call(in_this_context(work), pool))
 
 
 def in_own_thread(method: Blocking[P, T]) -> Forwarded[P, T]:
@@ -36,7 +37,7 @@ def as_lookup(method: Blocking[P, T]) -> Forwarded[P, T]:
 
 def in_call_queue(method: Blocking[P, T]) -> Forwarded[P, T]:
     """Run the method in a thread, after the earlier calls in the `CallQueue` of its group member or transaction."""
-    return _forwarded(method, lambda self, work: self._call_queue.call(work))
+    return _forwarded(method, lambda self, work: self._call_queue.call(in_this_context(work)))
 
 
 def _forwarded(method: Blocking[P, T], run: Callable[[Any, Callable[[], T]], Awaitable[T]]) -> Forwarded[P, T]:

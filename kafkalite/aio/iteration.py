@@ -219,8 +219,10 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     batch.
     """
 
-    def __init__(self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None) -> None:
-        self._feed: _Feed[Reader] = _create_feed(owner._context, lambda: SplittingReader(begin()))
+    def __init__(
+        self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
+    ) -> None:
+        self._feed: _Feed[Reader] = _create_feed(owner._context, lambda: SplittingReader(begin()), in_thread=in_thread)
         self._owner = owner
         self._timeout = timeout
 

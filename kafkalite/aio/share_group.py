@@ -20,7 +20,7 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
-from kafkalite.common import calls
+from kafkalite.common import calls, enclosing
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, ShareRecord
@@ -41,6 +41,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     Create one with `Store.share_group`, and use it in a single `async with` block. Requesting the next record
     accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
     record is delivered at least once, in no particular order.
+
+    Acknowledgements are not part of a transaction. So inside a transaction of the same store, requesting records,
+    `accept`, `reject` and `commit` raise `TransactionStateError`. Put the transaction inside the loop.
 
     One task at a time may request records. A canceled request takes no record. `accept`, `release` and `reject` only
     queue an acknowledgement, so they are not awaited. Any task or thread may call them, and `stop`.
@@ -234,6 +237,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
+        enclosing.refuse_delivery(self._context.backend, self.group_id)
         with self._closer:
             records = await self._call_queue.take(take, timeout, self._withdraw, self._closer.check_open)
             # If the member was closed meanwhile, these records go to other members, and must not be delivered here.

@@ -10,6 +10,7 @@ import re
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
@@ -331,10 +332,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         return producer
 
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
-        """Create a transaction without a producer. Any number of these may be open at the same time.
+        """Create a transaction without a producer. Any number of threads and tasks may each have one open.
 
-        Only writes through the transaction, such as `Transaction.send`, belong to it. `Topic.append` inside its block
-        commits at once, and is not undone if the transaction aborts.
+        Inside its block, write with `Transaction.send`. A call that would bypass the transaction, such as
+        `Topic.append`, raises `TransactionStateError` unless it is inside `autocommit`.
 
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
@@ -351,6 +352,17 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         transaction = Transaction(self._context, self._sync.transaction, group, self._shared_commits)
         self._children.add(transaction)
         return transaction
+
+    def autocommit(self) -> "_Autocommit":
+        """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
+
+        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Lookups see only what
+        is stored, and add no precondition. Outside a transaction, the block changes nothing.
+
+        Returns:
+            A context manager for one `with` or `async with` block.
+        """
+        return _Autocommit(self._sync.autocommit())
 
     # Groups
 
@@ -686,3 +698,22 @@ class _ProgressRelay:
             progress(completed, total)
         except Exception as error:  # noqa: BLE001  (raised where the call is awaited)
             self.error = error
+
+
+class _Autocommit:
+    """The block of `Store.autocommit`. It never waits, so both `with` and `async with` work."""
+
+    def __init__(self, block: AbstractContextManager[None]) -> None:
+        self._block = block
+
+    def __enter__(self) -> None:
+        self._block.__enter__()
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        self._block.__exit__(None, None, None)
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        self.__exit__(kind, error, traceback)

@@ -7,7 +7,8 @@ Readers get `nothing_yet` as their way to wait. It raises instead of sleeping, a
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from concurrent.futures import Future
 from datetime import datetime, timedelta
 from functools import partial
 from types import EllipsisType
@@ -20,6 +21,8 @@ from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
+from kafkalite.common import enclosing
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError
@@ -30,14 +33,16 @@ from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetad
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import check_timeout
-from kafkalite.system.loop.threads import MAINTENANCE
+from kafkalite.system.loop.threads import MAINTENANCE, in_this_context, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 if TYPE_CHECKING:
     from kafkalite.aio.store import Store
+    from kafkalite.aio.transaction import Transaction
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
 
 _try_get = lifecycle.call(sync.Topic._try_get)
 """The common case of the blocking `get`, which never waits, with a public method's guard against signal handlers.
@@ -133,10 +138,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
-        """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
+        """Append one record and wait until it is committed.
 
-        This is never part of a transaction: inside a transaction's block, it also commits at once. To write as part of
-        the transaction, use `Transaction.send`.
+        Inside a transaction, use `Transaction.send` instead.
 
         Concurrent appends share a commit. Canceling the task does not withdraw the record.
 
@@ -170,8 +174,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        self._check_writable()
+        self._context.check_open()
+        self._sync._check_direct_write("append()", "use tx.send(topic, …)")
         engine = self._sync._handle.engine  # This is None unless the C module can append to this store.
         encoder = self._sync._encoder
         raw_value = encoder.serialize_value(value)
@@ -242,8 +248,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        self._check_writable()
+        self._context.check_open()
+        self._sync._check_direct_write("append_many()", "use tx.send_many(topic, …)")
         prepare = partial(
             self._sync._prepare_append_many,
             values,
@@ -269,10 +277,6 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         """Queue a commit, which a thread writes together with those of other tasks."""
         payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
         return self._appender.submit(commit, payload_bytes)
-
-    def _check_writable(self) -> None:
-        self._context.check_open()
-        self._sync._handle.check_writable()
 
     async def scheduled(self) -> AsyncIterator[ScheduledRecord[K, V]]:
         """List the records that are waiting for their due time, the earliest first.
@@ -303,6 +307,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     async def get(self, key: K | None, *, partition: int | None = None) -> Record[K, V] | None:
         """Look up the latest record of a key. The topic must have `key_index=True`.
 
+        Inside a transaction of this store, this is `Transaction.get`: it sees the transaction's own records, and makes
+        the key a precondition of the commit.
+
         This call changes nothing, so it is safe to cancel.
 
         Args:
@@ -321,6 +328,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         """
         self._context.check_open()
         await self._context.yield_periodically()
+        if may_be_enclosed() and (scope := enclosing.scope_of(self._context.backend)):
+            return await outcome(self._begin_in_transaction(scope, partial(self._sync.get, key, partition=partition)))
 
         # The common case runs in the event loop. The others may wait for a flush or the network, so they need a thread.
         if self._context.can_read_now():
@@ -328,6 +337,20 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             if lookup_result:
                 return lookup_result[0]
         return await self._context.threads.call(lambda: self._sync.get(key, partition=partition))
+
+    def _begin_in_transaction(self, scope: enclosing.Scope, look_up: Callable[[], T]) -> "Future[T]":
+        """Start a lookup through the enclosing transaction in a thread, after the transaction's earlier calls."""
+        work = in_this_context(look_up)
+        transaction: Transaction | None = scope.async_transaction
+        if transaction is None:
+            return self._context.threads.start(work)
+        return transaction._call_queue.begin(work)
+
+    def _history_scope(self, key: K | None, until: Until = "end") -> enclosing.Scope | None:
+        """Return the scope of the transaction through which a read goes. A scan goes through none."""
+        if key is None or until != "end":
+            return None
+        return enclosing.scope_of(self._context.backend)
 
     def items(self) -> AsyncIterator[Record[K, V]]:
         """Read the topic as a table: the latest record of each key, excluding tombstones.
@@ -364,7 +387,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
+                transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -391,6 +415,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         check_timeout(timeout)
 
         open_reader = partial(self._sync._reader, partition, only_key, start, until, timeout, nothing_yet)
+        if scope := self._history_scope(only_key, until):
+            opening = self._begin_in_transaction(scope, open_reader)
+            return RecordIterator(self, opening.result, timeout, in_thread=True)
         return RecordIterator(self, open_reader, timeout)
 
     def batches(
@@ -409,7 +436,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
+                transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -435,6 +463,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         check_timeout(timeout)
 
         open_reader = partial(self._sync._reader, partition, only_key, start, until, timeout, nothing_yet)
+        if scope := self._history_scope(only_key, until):
+            opening = self._begin_in_transaction(scope, open_reader)
+            return BatchIterator(self, opening.result, timeout, in_thread=True)
         return BatchIterator(self, open_reader, timeout)
 
     def tail(self, n: int = 10, *, key: K | EllipsisType = ...) -> AsyncIterator[Record[K, V]]:
@@ -446,7 +477,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             n: The maximum number of records per partition. If compaction replaces unread ones, the read continues
                 toward their replacements, up to this number.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. Omit it for any key.
+                partitions backward until it has found them. Omit it for any key. Inside a transaction, this includes
+                the records that the transaction has sent with this key.
 
         Returns:
             An asynchronous iterator of records, oldest first within each partition.
@@ -460,6 +492,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
 
         # Opening this reader may scan the topic backward to find where the last records start, so it needs a thread.
         open_reader = partial(self._sync._tail_reader, n, only_key, nothing_yet)
+        if scope := self._history_scope(only_key):
+            opening = self._begin_in_transaction(scope, open_reader)
+            return RecordIterator(self, opening.result, in_thread=True)
         return RecordIterator(self, open_reader, in_thread=True)
 
     async def delete_key(self, key: K | None) -> int:
@@ -487,8 +522,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             StoreFullError: There is no room for the rewritten batches. Nothing was deleted.
             OutcomeUnknownError: A server's response was lost. The key may have been deleted, or may be deleted later.
             UnsupportedError: The store is an Apache Kafka cluster.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._context.check_open()
+        self._sync._check_direct_write("delete_key()")
         return await self._context.threads.call(partial(self._sync.delete_key, key), MAINTENANCE)
 
     delete_records = in_thread(sync.Topic.delete_records)

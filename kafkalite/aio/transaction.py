@@ -46,10 +46,14 @@ class Transaction(metaclass=AnswersHabits):
     propagates. A cancellation during the commit is raised once the outcome is known, and the deliveries report that
     outcome.
 
+    Nothing inside the block bypasses the transaction. Lookups by key read through it, and other ways to write to the
+    same store raise `TransactionStateError`, except inside `Store.autocommit`.
+
     A topic handle may come from any connection to the same file, or to the same cluster. That includes a blocking
     `kafkalite.Topic`, which a module can open at its top level.
 
     Raises:
+        TransactionStateError: The block is inside another transaction of the same store.
         OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
         NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
@@ -96,24 +100,35 @@ class Transaction(metaclass=AnswersHabits):
 
     async def __aenter__(self) -> Self:
         self._context.check_open()
+        self._sync._refuse_nesting()
         if self._shared_commits is not None and self._is_idle():
-            self._sync.__enter__()
-            self._is_open = True
-            return self
+            sync.begin_without_block(self._sync)
+        else:
+            await self._begin_in_thread()
 
+        self._mark_open()
+        self._sync._scope.enter()
+        return self
+
+    async def _begin_in_thread(self) -> None:
         try:
-            await self._call_queue.call(self._sync.__enter__)
+            await self._call_queue.call(partial(sync.begin_without_block, self._sync))
         except asyncio.CancelledError:
             # The cancellation does not stop the thread from beginning, and `__aexit__` will not be called.
             await shielded_outcome(self._call_queue.begin(self._sync.close))
             raise
+
+    def _mark_open(self) -> None:
+        """Let tasks use the blocking transaction, which has begun."""
         self._is_open = True
-        return self
+        self._sync._scope.async_transaction = self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._is_open = False
+        # The tasks that outlive the block may run during its commit, and are free by then.
+        self._sync._scope.end()
         commit_or_abort = partial(self._sync.__exit__, kind, error, trace)
         if isinstance(error, GeneratorExit):
             # The coroutine is being closed, so it may not await anything. The abort continues without it.
@@ -160,10 +175,12 @@ class Transaction(metaclass=AnswersHabits):
     async def get(self, topic: Any, key: Any, *, partition: int | None = None) -> Record[Any, Any] | None:
         """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
 
-        This is `Topic.get`, except that it also sees the records that this transaction has sent. The store is read only
-        once for each key, so reads are repeatable. If another writer has changed the key by the time of the commit, the
-        commit raises `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run
-        the transaction again; its group delivers the same records again.
+        It also sees the records that this transaction has sent. The store is read only once for each key, so reads are
+        repeatable. If another writer has changed the key by the time of the commit, the commit raises
+        `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run the transaction
+        again; its group delivers the same records again.
+
+        Inside the transaction's block, `Topic.get` does the same.
 
         If the task is canceled, the key may still become a precondition.
 
@@ -174,7 +191,7 @@ class Transaction(metaclass=AnswersHabits):
 
         Returns:
             The record, or `None` if the key has no record or its latest record is a tombstone. A record that this
-            transaction has sent has the offset -1.
+            transaction has sent has the offset -2, which adds no condition as `expected_key_offset`.
 
         Raises:
             TransactionStateError: The transaction is not open.

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
 from kafkalite import config as config_table
+from kafkalite.common import enclosing
 from kafkalite.common.offsets import check_offset, check_partition
 from kafkalite.common.topic_state import check_name
 from kafkalite.config import GroupConfigSettings
@@ -176,8 +177,10 @@ class Admin(metaclass=AnswersHabits):
             UnknownPartitionError: A partition does not exist.
             OffsetOutOfRangeError: An offset is outside its partition's range.
             InvalidGroupIdError: The group id is invalid.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
+        enclosing.refuse_write(self._backend, "alter_offsets()")
         _check_group_id(group_id)
         self._backend.admin.alter_offsets(group_id, self._checked_offsets(offsets))
 
@@ -198,8 +201,10 @@ class Admin(metaclass=AnswersHabits):
             OffsetOutOfRangeError: An offset is outside its partition's range.
             InvalidGroupIdError: The group id is invalid.
             UnsupportedError: The store is an Apache Kafka cluster.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
+        enclosing.refuse_write(self._backend, "alter_share_group_offsets()")
         _check_group_id(group_id)
         self._backend.admin.alter_share_group_offsets(group_id, self._checked_offsets(offsets))
 
@@ -280,8 +285,10 @@ class Admin(metaclass=AnswersHabits):
         Raises:
             GroupNotFoundError: The group does not exist.
             GroupNotEmptyError: The group has members.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
+        enclosing.refuse_write(self._backend, "delete_group()")
         _check_group_id(group_id)
         self._backend.admin.delete_group(group_id)
 

@@ -52,9 +52,10 @@ from kafkalite.api.options import BatchPoolOptions, PoolOptions
 from kafkalite.api.topic import Topic
 from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
 from kafkalite.catch_up import MovingEnds, has_gaps
-from kafkalite.common import calls
+from kafkalite.common import calls, enclosing
 from kafkalite.common.backoff import Backoff
 from kafkalite.common.dead_letter import dead_letter as dead_letter_append
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.offsets import check_offsets, check_partition
 from kafkalite.common.operation import Priority
@@ -119,6 +120,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
     automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
+    With auto-commit, requesting records inside a transaction of the same store raises `TransactionStateError`.
 
     No offset is committed before the earlier sends of this process's producers are stored, as in Kafka Streams. If such
     a send fails, and the program does not take the error from it, reading, committing and closing raise
@@ -183,6 +185,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._resolve_call = calls.Resumable()
         """Continues a rewind's wait for a commit in a thread if its caller times out, for the next attempt to use."""
         self._rewind_outage = Outage("rewinding a member of a consumer group")
+
+        self._check_delivery: Callable[[], None] = do_nothing
+        """Raises an error if a request would confirm records whose output is in the enclosing transaction."""
+        if self.settings["enable_auto_commit"]:
+            self._check_delivery = partial(enclosing.refuse_delivery, self._backend, group_id)
 
         self._closer = Closer(group_id, threading.current_thread)
         """As a context manager, it suppresses the errors that another thread's `close` causes in a request."""
@@ -308,7 +315,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                         self._sends.flush_before_leaving()
                     member.commit_confirmed()
                 if on_revoked is not None and member.positions:
-                    on_revoked(self, self.assignment)
+                    with enclosing.suspended():
+                        on_revoked(self, self.assignment)
             finally:
                 self._on_revoked = on_revoked
                 is_static_member = self.settings["group_instance_id"] is not None
@@ -322,6 +330,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         # An async requester refers to this group, and that cycle would keep the member's file mapped.
         self._member = self._in_flight = self._requester = None
+        enclosing.on_next_entry.pop(id(self), None)
         self._sends.close()
         member.leave(is_final=is_final)
         self._has_left = True
@@ -397,6 +406,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     def _confirm(self, requester: object) -> None:
         """Confirm the last record when a caller asks for more than `max_records`."""
         with self._closer, _Call(self):
+            self._check_delivery()
             if self._requester in (requester, ANY_REQUESTER):
                 self._store_position(confirms=True)
                 self._sends.check()
@@ -513,7 +523,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             # The run passes each offset to this function before it delivers the record, which confirms the earlier
             # records.
             store_offset = self._checked_member().tracker(self._taking_from)
-            self._in_flight = run = InFlight(self._taking_from, fetched, batch, store_offset)
+            self._in_flight = run = InFlight(self._taking_from, fetched, batch, store_offset, self._check_delivery)
+            if self.settings["enable_auto_commit"]:
+                # The program may begin a transaction in the middle of the run, and ask for the next record inside it.
+                enclosing.on_next_entry[id(self)] = run.check_each_record
 
             # If `_wake` was called while the records were being taken, it found no run to interrupt.
             if self._stop_requested or self._sends.needs_check:
@@ -547,6 +560,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _begin_request(self, requester: object) -> None:
         """Confirm the records last delivered to this requester, and make it the current one."""
+        if may_be_enclosed():
+            self._check_delivery()
         self._store_position(confirms=self._requester in (requester, ANY_REQUESTER))
         self._requester = requester
 
@@ -774,6 +789,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         with _Call(self):
             member = self._checked_member()
             self._refuse_transaction("commit()")
+            advice = "pass the group to store.transaction(group), which then commits its offsets"
+            enclosing.refuse_write(self._backend, "group.commit()", advice)
             self._rewind(DEFAULT_TIMEOUT)
             self._sends.flush()
 
@@ -875,6 +892,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         with _Call(self):
             member = self._checked_member()
             self._refuse_transaction("seek()")
+            if self.settings["enable_auto_commit"]:
+                enclosing.refuse_write(self._backend, "the commit of group.seek()")
             self._rewind(DEFAULT_TIMEOUT)
 
             key = self._key_of(partition)
@@ -1420,7 +1439,8 @@ class _Listener:
         group._callback_depth += 1
         try:
             # The deadline of the enclosing poll must not apply to the requests that the user's callback makes.
-            calls.unlimited(callback, group, partitions)
+            with enclosing.suspended():
+                calls.unlimited(callback, group, partitions)
         finally:
             group._callback_depth -= 1
 

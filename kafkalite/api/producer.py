@@ -45,7 +45,8 @@ from kafkalite.api.writing.delivery import (
     delivery_of,
     tokens,
 )
-from kafkalite.common import calls
+from kafkalite.common import calls, enclosing
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.common.encoder import TopicEncoder, checked_column, header_tuple
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.recent import Recent
@@ -297,7 +298,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
-            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            TransactionStateError: The call is inside a transaction of this store, or the producer has an open
+                transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`. What this call has sent may still be
                 committed later.
             UnsupportedError: A delay was passed for Apache Kafka.
@@ -305,6 +307,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         # Notice a fork, and refuse a signal handler that has interrupted another call of kafkalite.
         if not _same_process[0] or _main_thread.call is not None:
             lifecycle.refuse_handler()
+        if may_be_enclosed():
+            self._refuse_enclosed("send")
         target = self._targets.get(topic)
         if target is None:
             target = self._target(topic)
@@ -404,6 +408,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         delivery._pending = batch
         delivery._token = token
         return delivery
+
+    def _refuse_enclosed(self, method: str) -> None:
+        """Raise `TransactionStateError` if a send would bypass the enclosing transaction."""
+        # The producer's own transaction has another error, because `autocommit` would not help there.
+        if self._transaction is None:
+            enclosing.refuse_write(self._backend, f"producer.{method}()", f"use tx.{method}(topic, …)")
 
     @lifecycle.call
     def _refresh_partitions(self, target: _SendTarget) -> bool:
@@ -622,12 +632,14 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
-            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            TransactionStateError: The call is inside a transaction of this store, or the producer has an open
+                transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`. What this call has sent may still be
                 committed later.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
+        self._refuse_enclosed("send_many")
         target = self._recent_target(topic)
         if partition is not None:
             partition = plain(partition)

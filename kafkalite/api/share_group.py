@@ -34,8 +34,9 @@ from kafkalite.backend import (
     ShareMember,
 )
 from kafkalite.catch_up import GroupLaps
-from kafkalite.common import calls
+from kafkalite.common import calls, enclosing
 from kafkalite.common.backoff import Backoff
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
@@ -62,6 +63,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
     Create one with `Store.share_group`, and use it in a single `with` block. Requesting the next record
     accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
     record is delivered at least once, in no particular order.
+
+    Acknowledgements are not part of a transaction. So inside a transaction of the same store, requesting records,
+    `accept`, `reject` and `commit` raise `TransactionStateError`. Put the transaction inside the loop.
 
     No record is acknowledged before the earlier sends of this process's producers are stored. If such a send fails, and
     the program does not take the error from it, reading, committing and closing raise `DeliveryError`. Those records
@@ -261,6 +265,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         check_timeout(timeout)
         deadline = Deadline(timeout)
         acquisitions = self._checked_acquisitions()
+        enclosing.refuse_delivery(self._backend, self.group_id)
 
         with self._closer, self._exclusive():
             acquisitions.confirm(is_poll=True)
@@ -332,6 +337,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 
         The group must be entered. This takes no lock of the store, so asyncio calls it in the event loop.
         """
+        if may_be_enclosed():
+            enclosing.refuse_delivery(self._backend, self.group_id)
+
         acquisitions = self._acquisitions
         if acquisitions.in_flight is not iteration.in_flight:
             # This iterator takes over, and first gets the records that another iterator or a poll has left in flight.
@@ -399,6 +407,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
+        enclosing.refuse_write(self._backend, "group.accept()")
         self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.ACCEPT)
 
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
@@ -467,6 +476,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
+        enclosing.refuse_write(self._backend, "group.reject()")
         self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.REJECT)
 
     def commit(self) -> None:
@@ -478,6 +488,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             StoreBusyError: The write lock was not available in time. The acknowledgements remain queued.
             StoreFullError: The disk is full. The acknowledgements remain queued.
         """
+        enclosing.refuse_write(self._backend, "group.commit()")
         self._checked_acquisitions().commit()
 
     # Workers

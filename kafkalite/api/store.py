@@ -25,6 +25,7 @@ from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.backend import Backend, Reader, RemoteAccess, ShareConfig
+from kafkalite.common import enclosing
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
@@ -228,8 +229,10 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         Raises:
             UnknownTopicError: The topic does not exist.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
+        enclosing.refuse_write(self._backend, "delete_topic()")
         check_name(name)
         self._backend.topics.delete(name)
 
@@ -331,7 +334,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         if isinstance(parameters, list):
             parameters = tuple(parameters)
         parameters = plain_parts(parameters)
-        return QueryResult(run(self, query, parameters, topics), self._backend.file_access)
+        # A query reads a snapshot, and defining one is like creating a topic.
+        with enclosing.suspended():
+            return QueryResult(run(self, query, parameters, topics), self._backend.file_access)
 
     # Producers
 
@@ -357,10 +362,10 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         return producer
 
     def transaction(self, group: "ConsumerGroup[Any, Any] | None" = None) -> "Transaction":
-        """Create a transaction without a producer. Any number of these may be open at the same time.
+        """Create a transaction without a producer. Any number of threads and tasks may each have one open.
 
-        Only writes through the transaction, such as `Transaction.send`, belong to it. `Topic.append` inside its block
-        commits at once, and is not undone if the transaction aborts.
+        Inside its block, write with `Transaction.send`. A call that would bypass the transaction, such as
+        `Topic.append`, raises `TransactionStateError` unless it is inside `autocommit`.
 
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
@@ -379,6 +384,17 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         transaction = Transaction(handle, handle.writer, self._own_topic, handle.writer_settings, group)
         handle.children.add(transaction)
         return transaction
+
+    def autocommit(self) -> contextlib.AbstractContextManager[None]:
+        """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
+
+        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Lookups see only what
+        is stored, and add no precondition. Outside a transaction, the block changes nothing.
+
+        Returns:
+            A context manager for one `with` block.
+        """
+        return enclosing.suspended(self._backend)
 
     # Groups
 
@@ -792,3 +808,8 @@ def check_writable(store: Store) -> None:
 def close_with(store: Store, resource: lifecycle.Closable) -> None:
     """Call `resource.close()` when the store is closed. The store keeps only a weak reference."""
     store._handle.children.add(resource)
+
+
+def refuse_inside_transaction(store: Store, call: str, advice: str = enclosing.AFTER_THE_TRANSACTION) -> None:
+    """Raise `TransactionStateError` if a call that writes to the store would bypass the enclosing transaction."""
+    enclosing.refuse_write(store._backend, call, advice)

@@ -31,7 +31,7 @@ from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserial
 from kafkalite.api.display import Tail
 from kafkalite.api.following import Follower, follow_indexed_key
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
-from kafkalite.api.history import KeyReader
+from kafkalite.api.history import KeyReader, TransactionKeyReader
 from kafkalite.api.positions import (
     catching_up,
     catching_up_tail,
@@ -42,8 +42,9 @@ from kafkalite.api.positions import (
 )
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
-from kafkalite.backend import Backend, Commit, KeyRange, Range, Reader, Source
-from kafkalite.common import calls
+from kafkalite.backend import Backend, Commit, Fetched, KeyRange, Range, Reader, Source
+from kafkalite.common import calls, enclosing
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.operation import Append, Priority
@@ -81,6 +82,7 @@ from kafkalite.system.wakeup import Wait
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from kafkalite.api.transaction import Transaction
     from kafkalite.formats.tables.readers import StoreReader
 
 K = TypeVar("K")
@@ -248,10 +250,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
     ) -> RecordMetadata:
-        """Append one record and wait until it is committed. This does not flush records pending in a `Producer`.
+        """Append one record and wait until it is committed.
 
-        This is never part of a transaction: inside a transaction's block, it also commits at once. To write as part of
-        the transaction, use `Transaction.send`.
+        Inside a transaction, use `Transaction.send` instead.
 
         Args:
             value: The record's value. `None` is a tombstone, if the value type allows it.
@@ -283,10 +284,12 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         handle = self._handle
         encoder = self._encoder
-        handle.check_writable()
+        if handle.is_closed or handle.read_only or may_be_enclosed():
+            self._check_direct_write("append()", "use tx.send(topic, …)")
 
         # This is a hot path, so bytes skip the call of a serde that would return them unchanged.
         raw_value: Any = value
@@ -308,6 +311,12 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         commit, partition = self._prepare_append(*record, delay, deliver_at)
         handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
         return self._append_outcome(commit, partition)
+
+    def _check_direct_write(self, call: str, advice: str = enclosing.AFTER_THE_TRANSACTION) -> None:
+        """Raise an error if the store is closed or read-only, or if the call would bypass a transaction."""
+        self._handle.check_writable()
+        if may_be_enclosed():
+            enclosing.refuse_write(self._backend, f"{call} on topic {self.name!r}", advice)
 
     def _prepare_append(
         self,
@@ -416,8 +425,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        self._handle.check_writable()
+        self._check_direct_write("append_many()", "use tx.send_many(topic, …)")
         commit = self._prepare_append_many(
             values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset, delay, deliver_at
         )
@@ -522,7 +532,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         with Extra("append_table()", "sql", "pyarrow"):
             from kafkalite.api.writing.tables import TableRows  # noqa: PLC0415  (it needs the extra)
 
-        self._handle.check_writable()
+        self._check_direct_write("append_table()", "use tx.send_many(topic, …)")
         serdes = (self.key_serde, self.value_serde)
         rows = TableRows(table, key, timestamp, serdes, self._current_state())
         commits: Iterable[Commit] = (
@@ -617,8 +627,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             StoreFailedError: The flush failed. The record may have been canceled.
             OutcomeUnknownError: Over `kafka://`, no retry got a response. The record may have been canceled.
             UnsupportedError: The store is an Apache Kafka cluster.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        self._handle.check_writable()
+        self._check_direct_write("cancel()", "use tx.cancel(topic, …)")
 
         commit = Commit(priority=Priority.FREEING)  # A cancellation frees space, so it may use a full store's reserve.
         commit.cancellations = (cancellation(self._state, schedule_id, self._handle.writer),)
@@ -632,6 +643,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
     def get(self, key: K | None, *, partition: int | None = None) -> Record[K, V] | None:
         """Look up the latest record of a key. The topic must have `key_index=True`.
+
+        Inside a transaction of this store, this is `Transaction.get`: it sees the transaction's own records, and makes
+        the key a precondition of the commit.
 
         Args:
             key: The key to look up.
@@ -647,10 +661,21 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             OutcomeUnknownError: The latest record waits for its flush, and another process that is stopped prevents it.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
+        if may_be_enclosed() and (transaction := self._enclosing_transaction()):
+            with transaction._lock:
+                # A thread that outlives the block may have waited for the commit.
+                if transaction._scope.is_active():
+                    return transaction.get(self, key, partition=partition)
+
         lookup = self._try_get(key, partition)
         if lookup is None:
             return self._get(key, partition)
         return lookup[0]
+
+    def _enclosing_transaction(self) -> "Transaction | None":
+        self._handle.check_open()
+        scope = enclosing.scope_of(self._backend)
+        return None if scope is None else cast("Transaction | None", scope.transaction)
 
     def _try_get(self, key: K | None, partition: int | None) -> tuple[Record[K, V] | None, ...] | None:
         """Do the common case of `get` through the accelerator, which never waits for a flush.
@@ -730,7 +755,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
+                transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -768,7 +794,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Args:
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
-                only in the key's partition. Otherwise it scans the topic. Omit it to read all records.
+                only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
+                transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
@@ -801,10 +828,36 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         timeout: float | None,
         wait: Wait | None = None,
     ) -> Reader:
-        """Choose and open the reader for the arguments of `read`. Here, a `key` of None means all keys."""
+        """Open the reader for the arguments of `read`. Here, a `key` of None means all keys."""
+        if key is None or until != "end" or not may_be_enclosed():
+            return self._stored_reader(partition, key, start, until, timeout, wait)
+
+        sent_records = self._history_in_transaction(key, partition)
+        stored_reader = self._stored_reader(partition, key, start, until, timeout, wait)
+        return TransactionKeyReader(stored_reader, _sent_since(start, sent_records))
+
+    def _history_in_transaction(self, key: K, partition: int | None) -> list[Fetched]:
+        """Read a key through the enclosing transaction, if any. Return the records that it has sent with that key."""
+        transaction = self._enclosing_transaction()
+        if transaction is not None:
+            with transaction._lock:
+                if transaction._scope.is_active():
+                    return transaction._read_history(self, key, partition)
+        return []
+
+    def _stored_reader(
+        self,
+        partition: int | None,
+        key: K | None,
+        start: Position,
+        until: Until,
+        timeout: float | None,
+        wait: Wait | None,
+    ) -> Reader:
+        """Choose and open the reader of the stored records."""
         if timeout is not None and until is None and self._backend.is_remote:
             # The timeout also limits the requests that opening a remote reader makes.
-            return calls.patiently(timeout, self._reader, partition, key, start, until, None, wait)
+            return calls.patiently(timeout, self._stored_reader, partition, key, start, until, None, wait)
 
         # The most common read of a key needs only one lookup, because it has no position to resolve.
         if key is not None and partition is None and until == "end":
@@ -918,7 +971,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             n: The maximum number of records per partition. If compaction replaces unread ones, the read continues
                 toward their replacements, up to this number.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. Omit it for any key.
+                partitions backward until it has found them. Omit it for any key. Inside a transaction, this includes
+                the records that the transaction has sent with this key.
 
         Returns:
             An iterator of records, oldest first within each partition. Printing it shows them without consuming them.
@@ -932,6 +986,14 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
     def _tail_reader(self, n: int, key: K | None, wait: Wait | None = None) -> Reader:
         """Open the reader for the arguments of `tail`. Here, a `key` of None means all keys."""
+        if key is None or n == 0 or not may_be_enclosed():
+            return self._stored_tail_reader(n, key, wait)
+
+        sent_records = self._history_in_transaction(key, None)[-n:]
+        stored_reader = self._stored_tail_reader(n - len(sent_records), key, wait)
+        return TransactionKeyReader(stored_reader, sent_records)
+
+    def _stored_tail_reader(self, n: int, key: K | None, wait: Wait | None) -> Reader:
         if key is not None:
             if not self._state.settings["key_index"]:
                 self._current_state()  # Another process may have enabled the key index, which would save a scan.
@@ -1014,8 +1076,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         Raises:
             UnknownPartitionError: A partition does not exist. Nothing was deleted.
             OffsetOutOfRangeError: An offset is negative or past the end of its partition. Nothing was deleted.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        self._handle.check_writable()
+        self._check_direct_write("delete_records()")
         if not isinstance(before, Mapping):
             raise ConfigError(f"before={before!r} is not valid: pass a mapping of partition to offset")
 
@@ -1051,8 +1114,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             StoreFullError: There is no room for the rewritten batches. Nothing was deleted.
             OutcomeUnknownError: A server's response was lost. The key may have been deleted, or may be deleted later.
             UnsupportedError: The store is an Apache Kafka cluster.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        self._handle.check_writable()
+        self._check_direct_write("delete_key()")
         return self._backend.topics.delete_key(self._state, self._encoder.raw_key(key))
 
 
@@ -1109,9 +1173,19 @@ def transaction_encoder_of(topic: object, handle: Handle, deadline: Deadline) ->
 
 def _is_other_connection(other: Backend, backend: Backend) -> bool:
     """Return whether these are two connections to one cluster. Each has known its cluster's id since it was opened."""
-    if other is backend or not other.is_remote or not backend.is_remote:
-        return False
-    return other.admin.cluster_id() == backend.admin.cluster_id()
+    return other.identity is not backend.identity and enclosing.is_same_store(other, backend)
+
+
+def _sent_since(start: Position, records: list[Fetched]) -> list[Fetched]:
+    """Return those of a transaction's own records that a read from `start` includes. They follow every offset."""
+    if start == "latest":
+        return []
+    if isinstance(start, Mapping):
+        return [record for record in records if record.partition in start]
+    if isinstance(start, datetime | timedelta):
+        start_ms = timestamp_of(start, "start")
+        return [record for record in records if record.columns.timestamps_ms[0] >= start_ms]
+    return records
 
 
 def _key_filter(key: K | EllipsisType) -> K | None:

@@ -35,8 +35,8 @@ from kafkalite.api.topic import Topic, transaction_encoder_of
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
-from kafkalite.backend import Backend, Commit, GroupOffsets, MemberOffsets, Source, Writer
-from kafkalite.common import calls
+from kafkalite.backend import Backend, Commit, Fetched, GroupOffsets, MemberOffsets, Source, Writer
+from kafkalite.common import calls, enclosing
 from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.offsets import check_offsets
@@ -281,9 +281,13 @@ class Transaction(metaclass=AnswersHabits):
     Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `with` block. Records are
     buffered in memory. Exiting the block commits them; an exception aborts the transaction and propagates.
 
+    Nothing inside the block bypasses the transaction. Lookups by key read through it, and other ways to write to the
+    same store raise `TransactionStateError`, except inside `Store.autocommit`.
+
     A topic handle may come from any connection to the same file, or to the same cluster.
 
     Raises:
+        TransactionStateError: The block is inside another transaction of the same store.
         OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
         NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
@@ -321,6 +325,7 @@ class Transaction(metaclass=AnswersHabits):
         self._failure_reason = ""
         """Why the transaction or its last commit failed. Unless this is empty, exiting the block raises an error."""
         self._lock = threading.RLock()
+        self._scope = enclosing.Scope(self._backend)
 
         self._group_offsets: list[GroupOffsets] = []
         self._lookup_ms = 0
@@ -336,7 +341,7 @@ class Transaction(metaclass=AnswersHabits):
         """See `on_store_full`."""
         self._uses_reserve = False
         self._views: dict[TopicState, TopicView] = {}
-        """The topics that `get` was called for."""
+        """The topics in which a key was looked up."""
         self._max_bytes = MIB
         """No local store has a lower `max_commit_bytes`, so only a larger transaction looks it up."""
 
@@ -344,6 +349,16 @@ class Transaction(metaclass=AnswersHabits):
         return f"<Transaction that {self._phase.value}>"
 
     def __enter__(self) -> Self:
+        self._refuse_nesting()
+        self._begin()
+        self._scope.enter()
+        return self
+
+    def _refuse_nesting(self) -> None:
+        enclosing.refuse_write(self._backend, "a nested transaction", "use the outer transaction instead")
+
+    def _begin(self) -> None:
+        """Open the transaction. It encloses no code until a context enters its scope."""
         self._batches.refuse_forked()
         with self._lock:
             if self._phase is not TransactionPhase.NEW:
@@ -368,13 +383,14 @@ class Transaction(metaclass=AnswersHabits):
                 self._on_end()
                 raise
             self._phase = TransactionPhase.OPEN
-        return self
+            self._scope.transaction = self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
         if self._batches.forks != lifecycle.forks:
             # This is a forked child. The parent process ends its own transaction.
             return
 
+        self._scope.end()
         with self._lock:
             if error is not None:
                 with noted_on(error, "aborting the transaction"):
@@ -398,10 +414,12 @@ class Transaction(metaclass=AnswersHabits):
     def get(self, topic: Any, key: Any, *, partition: int | None = None) -> Record[Any, Any] | None:
         """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
 
-        This is `Topic.get`, except that it also sees the records that this transaction has sent. The store is read only
-        once for each key, so reads are repeatable. If another writer has changed the key by the time of the commit, the
-        commit raises `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run
-        the transaction again; its group delivers the same records again.
+        It also sees the records that this transaction has sent. The store is read only once for each key, so reads are
+        repeatable. If another writer has changed the key by the time of the commit, the commit raises
+        `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run the transaction
+        again; its group delivers the same records again.
+
+        Inside the transaction's block, `Topic.get` does the same.
 
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
@@ -410,7 +428,7 @@ class Transaction(metaclass=AnswersHabits):
 
         Returns:
             The record, or `None` if the key has no record or its latest record is a tombstone. A record that this
-            transaction has sent has the offset -1.
+            transaction has sent has the offset -2, which adds no condition as `expected_key_offset`.
 
         Raises:
             TransactionStateError: The transaction is not open.
@@ -430,15 +448,39 @@ class Transaction(metaclass=AnswersHabits):
             if partition is not None:
                 encoder.check_partition(partition)
 
-            state = encoder.state
-            if state not in self._views:
-                self._views[state] = self._batches.view(self._backend, state)
-            source = Source(state, encoder.key_serde, encoder.value_serde)
-            fetched = self._views[state].get(source, encoder, raw_key, partition)
+            source = Source(encoder.state, encoder.key_serde, encoder.value_serde)
+            fetched = self._view(encoder.state).get(source, encoder, raw_key, partition)
 
         if fetched is None:
             return None
         return next(decode_records(fetched))
+
+    def _read_history(self, topic: Topic[K, V], key: K, partition: int | None) -> list[Fetched]:
+        """Return the records of a key that were sent so far. With a key index, the key becomes a precondition.
+
+        The caller holds `_lock`, and reads the stored records afterward. If those are newer than the precondition, the
+        commit fails.
+        """
+        encoder = self._encoder(topic)
+        raw_key = encoder.raw_key(key)
+        if partition is not None:
+            encoder.check_partition(partition)
+
+        state = encoder.state
+        source = Source(state, encoder.key_serde, encoder.value_serde)
+        view = self._view(state)
+        if state.settings["key_index"]:
+            view.get(source, encoder, raw_key, partition)
+            if partition is None:
+                partition = encoder.partition_of(raw_key)
+
+        partitions = range(state.partition_count) if partition is None else [partition]
+        return view.sent_records(source, raw_key, partitions)
+
+    def _view(self, topic: TopicState) -> TopicView:
+        if topic not in self._views:
+            self._views[topic] = self._batches.view(self._backend, topic)
+        return self._views[topic]
 
     def has_outdated_reads(self) -> bool:
         """Look up the keys that `get` has read again, and return whether the commit would have a conflict on one.
@@ -574,8 +616,7 @@ class Transaction(metaclass=AnswersHabits):
             else:
                 encoder.check_partition(partition, self._max_block)
             if expected_key_offset is not None:
-                log_id = state.log_ids[partition]
-                self._expectations.append(encoder.expectation(log_id, (key,), expected_key_offset))
+                self._expect_key(encoder, partition, (key,), expected_key_offset)
 
             batch = self._batches.open_batch(encoder, partition, log_ids, expected_end_offset, bool(due_ms))
             # The token lets the delivery find its record in the batch. A scheduled record uses its schedule id.
@@ -694,14 +735,26 @@ class Transaction(metaclass=AnswersHabits):
             elif expected_key_offset is not None:
                 # All records must have the same key, and therefore the same partition.
                 key_partition, _ = parts[0]
-                log_id = encoder.state.log_ids[key_partition]
-                self._expectations.append(encoder.expectation(log_id, keys, expected_key_offset))
+                self._expect_key(encoder, key_partition, keys, expected_key_offset)
 
             batches = self._batches.add_columns(encoder, parts, log_ids, expected_end_offset, size, due_ms)
             if encoder.state in self._views and not due_ms:
                 for number, part in parts:
                     self._views[encoder.state].write_many(number, part)
             return delivery_of(PendingGroup([batches]))
+
+    def _expect_key(
+        self, encoder: TopicEncoder[Any, Any], partition: int, keys: Iterable[Any] | None, offset: int
+    ) -> None:
+        """Add the precondition for `expected_key_offset`, unless that refers to a record of this transaction."""
+        raw_key = encoder.single_raw_key(keys)
+        view = self._views.get(encoder.state)
+        if view is not None and view.is_latest_sent(partition, raw_key, offset):
+            # The lookup that has returned this record has made the stored key a precondition already.
+            return
+
+        log_id = encoder.state.log_ids[partition]
+        self._expectations.append(encoder.raw_expectation(log_id, raw_key, offset))
 
     def cancel(self, topic: Topic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False) -> None:
         """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
@@ -885,7 +938,9 @@ class Transaction(metaclass=AnswersHabits):
             self._check_open()
             check_timeout(timeout)
             seconds = self._max_block if timeout is None else timeout
-            self._commit(seconds, may_try_again=True)
+            # Making room in a full store needs transactions of its own.
+            with enclosing.suspended():
+                self._commit(seconds, may_try_again=True)
 
     def abort(self) -> None:
         """Abort the transaction before its block exits, and rewind its group to the committed offsets.
@@ -923,6 +978,7 @@ class Transaction(metaclass=AnswersHabits):
         Without an error, `commit` is stored. With one, it may be stored, or is None if certainly nothing is.
         """
         self._phase = phase
+        self._scope.end()
         try:
             if self._group is not None:
                 offsets: Mapping[Any, int] = {}
@@ -1097,6 +1153,13 @@ class Transaction(metaclass=AnswersHabits):
         self._finish(TransactionPhase.UNKNOWN, commit, error)
         if not is_interrupt:
             raise error from failure
+
+
+@lifecycle.call
+def begin_without_block(transaction: Transaction) -> Transaction:
+    """Open a transaction that encloses no code, and return it. The caller must commit or close it."""
+    transaction._begin()
+    return transaction
 
 
 def write_at_commit(transaction: Transaction, write: Callable[[Transaction], object]) -> None:

@@ -396,13 +396,15 @@ class TopicEncoder(Generic[K, V]):
 
         The commit then fails unless that key's last record is at `offset`. `NO_RECORD` requires that it has none.
         """
+        return self.raw_expectation(log_id, self.single_raw_key(keys), offset)
+
+    def single_raw_key(self, keys: Iterable[K | None] | None) -> Raw:
+        """Return the serialized key that all records have, or None if they have no single key."""
         raw_keys = set()
         for key in keys or ():
             raw_key = None if key is None else self.serialize_key(key)
             raw_keys.add(raw_key)
-
-        single_key = raw_keys.pop() if len(raw_keys) == 1 else None
-        return self.raw_expectation(log_id, single_key, offset)
+        return raw_keys.pop() if len(raw_keys) == 1 else None
 
     def raw_expectation(self, log_id: int, key: Raw, offset: int) -> Expectation:
         """Like `expectation`, for a serialized key. None means that the records have no single key, and is refused."""

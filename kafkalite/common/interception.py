@@ -14,6 +14,7 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from kafkalite import interrupts
+from kafkalite.common import enclosing
 from kafkalite.errors import SerializationError
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.log import rarely
@@ -95,12 +96,14 @@ def install(name: str, interceptor: Interceptor | None) -> None:
 
 
 @contextmanager
-def _logging_errors(name: str, hook: str) -> Iterator[None]:
-    try:
-        yield
-    except Exception:  # noqa: BLE001  (an interceptor may raise anything)
-        interrupts.reraise()
-        rarely.exception("%s of the interceptor %r failed, and was skipped", hook, name)
+def _calling_hook(name: str, hook: str) -> Iterator[None]:
+    """Run an interceptor's hook outside the application's transactions, and log its error instead of raising it."""
+    with enclosing.suspended():
+        try:
+            yield
+        except Exception:  # noqa: BLE001  (an interceptor may raise anything)
+            interrupts.reraise()
+            rarely.exception("%s of the interceptor %r failed, and was skipped", hook, name)
 
 
 # Sending
@@ -116,7 +119,7 @@ def headers_for(send: SendInfo) -> list[HeaderTuple]:
     token = _is_in_send_hook.set(True)
     try:
         for name, on_send in send_hooks.copy():
-            with _logging_errors(name, "on_send"):
+            with _calling_hook(name, "on_send"):
                 headers = on_send(send)
                 if headers:
                     additions.append(_encoded(headers))
@@ -169,7 +172,7 @@ class Interception:
     def begin(self) -> None:
         for name, interceptor in installed.copy().items():
             if interceptor.around_attempt is not None:
-                with _logging_errors(name, "around_attempt"):
+                with _calling_hook(name, "around_attempt"):
                     block = interceptor.around_attempt(self._attempt)
                     block.__enter__()
                     self._blocks.append((name, block))
@@ -178,13 +181,14 @@ class Interception:
         """Exit the blocks, which see the attempt's exception but cannot suppress it."""
         if not installed and not self._blocks:
             return
-        self.context = copy_context()
+        with enclosing.suspended():
+            self.context = copy_context()
         traceback = None if error is None else error.__traceback__
         kind = None if error is None else type(error)
 
         while self._blocks:
             name, block = self._blocks.pop()
-            with _logging_errors(name, "around_attempt"):
+            with _calling_hook(name, "around_attempt"):
                 _exit(block, kind, error, traceback)
             if error is not None:
                 BaseException.with_traceback(
@@ -222,7 +226,7 @@ def report_failure(attempt: AttemptInfo, error: BaseException) -> None:
     """Tell the interceptors that a record or a task has failed permanently."""
     for name, interceptor in installed.copy().items():
         if interceptor.on_failure is not None:
-            with _logging_errors(name, "on_failure"):
+            with _calling_hook(name, "on_failure"):
                 interceptor.on_failure(attempt, error)
 
 

@@ -57,7 +57,8 @@ class SchemaLog:
                 keys, values = zip(*changes, strict=True)
                 self._pending_offset = end
                 is_appended = False
-                with contextlib.suppress(OffsetConflictError):
+                # A serde may register its schema while it serializes a record for a transaction.
+                with self._store.autocommit(), contextlib.suppress(OffsetConflictError):
                     topic.append_many(values, keys=keys, expected_end_offset=end)
                     is_appended = True
                 self._store.flush()  # clients keep ids forever; this also makes others' appends visible

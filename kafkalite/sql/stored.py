@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 from itertools import islice
 
+from kafkalite.common import enclosing
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches, from_records, latest
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, SAMPLE_RECORDS, Layout, sample
 from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, offset_ranges, read_ranges
@@ -47,7 +48,9 @@ class StoredRecords:
         """Read the last record of each key. If `key` is given, the others may be left out."""
         topic = self._topic
         if key is not None and self._state is None and not repeatable:
-            records = (topic.raw.get(key, partition=number) for number in self._ranges)
+            # A query's result must not depend on whether its plan has a lookup or a scan.
+            with enclosing.suspended():
+                records = [topic.raw.get(key, partition=number) for number in self._ranges]
             yield from from_records(filter(None, records))
             return
 

@@ -19,6 +19,7 @@ import sys
 import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` with one that is not thread-safe
 from collections.abc import Callable
+from contextvars import Context
 from typing import Final, TypeVar
 
 from kafkalite import interrupts
@@ -121,7 +122,8 @@ class BackgroundThread:
             return
 
         try:
-            thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+            # Python 3.14 can pass the context to a new thread, but this one also serves other callers.
+            thread = threading.Thread(target=Context().run, args=(self._run,), name=self._name, daemon=True)
             self._thread = self._starting_thread = thread
             _interruptible(thread.start)
         finally:

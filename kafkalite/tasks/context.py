@@ -5,6 +5,7 @@ from typing import Final
 from weakref import WeakSet
 
 from kafkalite import KafkaliteError, Transaction
+from kafkalite.api.transaction import begin_without_block
 from kafkalite.errors import TransactionStateError
 from kafkalite.tasks.state import TaskState
 from kafkalite.tasks.task_store import TaskStore
@@ -36,6 +37,7 @@ class TaskContext:
         """An open transaction that commits with the task's result, and is dropped if the task fails or is canceled.
 
         Do not commit it yourself. If a key that it has read changes, the task runs again without using up an attempt.
+        It has no block, so the task can still write directly, for example to report its progress.
         """
         with self._lock:
             if self._has_ended:
@@ -43,7 +45,7 @@ class TaskContext:
                     f"{self.state} has ended: use context.transaction only until the task's function returns"
                 )
             if self._transaction is None:
-                self._transaction = self._tasks.transaction().__enter__()
+                self._transaction = begin_without_block(self._tasks.transaction())
                 task_transactions.add(self._transaction)
             return self._transaction
 

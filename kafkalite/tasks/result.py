@@ -14,7 +14,7 @@ from kafkalite.errors import KafkaTimeoutError, TaskFailedError, TaskNotFoundErr
 from kafkalite.habits import AnswersHabits
 from kafkalite.log import log_text
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.loop.threads import READS, DedicatedThread
+from kafkalite.system.loop.threads import READS, DedicatedThread, in_this_context
 from kafkalite.tasks.connection import Connection
 from kafkalite.tasks.display import waiting_for
 from kafkalite.tasks.options import is_seconds
@@ -146,6 +146,7 @@ class TaskResult(Generic[R], metaclass=AnswersHabits):
 
         Raises:
             TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         return self._app.task_store.cancel(self.state.id)
 
@@ -160,8 +161,9 @@ class TaskResult(Generic[R], metaclass=AnswersHabits):
 
         Raises:
             TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
-        return await self._app._connection.threads.call(self.cancel)
+        return await self._app._connection.threads.call(in_this_context(self.cancel))
 
     def retry(self) -> "TaskResult[R] | None":
         """Make a FAILED task READY now, with all of its attempts. It keeps its id and its errors.
@@ -172,6 +174,7 @@ class TaskResult(Generic[R], metaclass=AnswersHabits):
 
         Raises:
             TaskNotFoundError: The id is unknown, or the result has expired or was deleted in a full store.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         task_id = self._app.task_store.retry(self.state.id)
         if task_id is None:

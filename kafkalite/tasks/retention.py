@@ -154,7 +154,7 @@ def _oldest_results(topics: TaskTopics, target_bytes: float) -> tuple[list[Recor
         size += len(record.value or b"")
         if _state_in(record).schedule_id is not None:
             # Only then do its arguments have a record of their own.
-            arguments = topics.arguments.get(record.key, partition=0)
+            arguments = topics.get(topics.arguments, record.key or b"")
             size += 0 if arguments is None else len(arguments.value)
         if size >= target_bytes:
             break

@@ -29,6 +29,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
+from kafkalite.api.store import refuse_inside_transaction
 from kafkalite.common import interception
 from kafkalite.common.interception import AttemptInfo, Interception
 from kafkalite.common.unstored_sends import temporary_barrier
@@ -167,6 +168,7 @@ class Runner:
 
     def run_due(self, *, skip_delays: bool = False) -> int:
         """Run the tasks that are due, and those that they enqueue, without a queue. Return the number of attempts."""
+        refuse_inside_transaction(self.tasks.store, "run_due()")
         self._fatal_errors = (Overdue, KeyboardInterrupt)
         attempts: set[tuple[str, int]] = set()
 

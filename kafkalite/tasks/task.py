@@ -21,6 +21,7 @@ import kafkalite
 from kafkalite import Backoff, Transaction, interrupts
 from kafkalite.errors import ConfigError
 from kafkalite.habits import AnswersHabits
+from kafkalite.system.loop.threads import in_this_context
 from kafkalite.tasks.context import TaskContext, task_transactions
 from kafkalite.tasks.decorators import call_opaque
 from kafkalite.tasks.options import check_options, is_async_transaction
@@ -127,6 +128,7 @@ class Task(Generic[P, R], metaclass=AnswersHabits):
             RecordTooLargeError: The arguments exceed 4 MiB.
             StoreFullError: Half of `max_store_bytes` is in use. The rest is kept for finishing the waiting tasks.
             OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         tx = self._options.get("transaction")
         if is_async_transaction(tx):
@@ -149,6 +151,7 @@ class Task(Generic[P, R], metaclass=AnswersHabits):
             RecordTooLargeError: The arguments exceed 4 MiB.
             StoreFullError: Half of `max_store_bytes` is in use. The rest is kept for finishing the waiting tasks.
             OutcomeUnknownError: Over `kafka://`, no retry got a response. The task may still run.
+            TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         state = self._new_state(args, kwargs)
         tx = self._options.get("transaction")
@@ -162,7 +165,7 @@ class Task(Generic[P, R], metaclass=AnswersHabits):
         connection = self._app._connection
         if connection.is_open and (task_id := await self._app.task_store.try_add_async(state)):
             return TaskResult(self._app, task_id, self.name)
-        return await connection.threads.call(partial(self._add, state, None))
+        return await connection.threads.call(in_this_context(partial(self._add, state, None)))
 
     def get_result(self, task_id: str) -> TaskResult[R]:
         """Return the result of a call of this task, in any process.

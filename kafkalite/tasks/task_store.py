@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 import kafkalite
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction
+from kafkalite.api.store import refuse_inside_transaction
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
 from kafkalite.api.writing.direct import commit_directly, new_commit
 from kafkalite.backend import Commit
@@ -47,6 +48,7 @@ FREE_SPACE: Final = 0.5
 """The fraction of a bounded store that enqueuing leaves free, so that the backlog can drain."""
 BRIEF_SECONDS: Final = 8.0
 RESPONSE_SECONDS: Final = 1.0
+ENQUEUE_ADVICE: Final = "add the task to the transaction with task.using(transaction=tx)"
 INTERRUPTIONS: Final = ("interruptions",)
 """This entry changes whenever a task is taken from a worker, so that pools need not poll each of their tasks."""
 
@@ -83,7 +85,7 @@ class TaskStore:
         self.free_space = FREE_SPACE
         self._slots = Slots(self.topics)
 
-        with suppress(KafkaliteError):  # This process may have no right to write.
+        with store.autocommit(), suppress(KafkaliteError):  # This process may have no right to write.
             if self.topics.states.end_offsets()[0] == 0:
                 counting.recount(self.topics)
 
@@ -132,7 +134,7 @@ class TaskStore:
             return task.state
 
         for status, topic in self.topics.results.items():
-            record = topic.get(key_of(task_id), partition=0)
+            record = self.topics.get(topic, key_of(task_id))
             if record is not None:
                 state = decode(task_id, record.value, (status,))
                 has_expired = state.time <= now() - self.topics.result_ttl
@@ -229,6 +231,7 @@ class TaskStore:
         `is_exempt` disables back pressure. `can_run` is for `unique_keys.claim`.
         """
         if tx is None:
+            refuse_inside_transaction(self.store, "enqueue()", ENQUEUE_ADVICE)
             if self._is_plain(state) and not is_exempt:
                 with suppress(StoreFullError):  # A transaction can make room.
                     commit_directly(self.store, self._plain_commit(state))
@@ -252,6 +255,7 @@ class TaskStore:
         """Store a new task with one flush for all that are waiting. Return None if `add` must do that in a thread."""
         from kafkalite.aio.store import commit_shared  # noqa: PLC0415  (a blocking program needs no asyncio)
 
+        refuse_inside_transaction(self.store, "aenqueue()", ENQUEUE_ADVICE)
         if self._is_plain(state):
             with suppress(StoreFullError):
                 await commit_shared(self.astore, self._plain_commit(state))
@@ -364,6 +368,7 @@ class TaskStore:
 
     def cancel(self, task_id: str, *, if_running: bool = True) -> bool:
         """Cancel a task that is READY or RUNNING. Return whether this call did."""
+        refuse_inside_transaction(self.store, "canceling a task")
         while True:
             task = self.unfinished(task_id)
             if task is None or task.state.is_finished or task.state.is_canceled:
@@ -380,6 +385,7 @@ class TaskStore:
 
     def retry(self, task_id: str) -> str | None:
         """Make a FAILED task READY. Return its id, that of the unique task that stands in for it, or else None."""
+        refuse_inside_transaction(self.store, "retrying a task")
         with suppress(NotScheduledError):
             return self.atomically(partial(self._retry, task_id, is_rescheduled=False))
         # The deletion of its arguments has been rescheduled for another `result_ttl`, or has just happened.

@@ -117,6 +117,13 @@ class TaskTopics:
                 return COMPACTION_LAG_MS
         return 0
 
+    def get(self, topic: Topic[bytes, Any], key: bytes, tx: Transaction | None = None) -> Record[bytes, Any] | None:
+        """Look up a key in one of these topics. It goes through a transaction only if that is passed."""
+        if tx is not None:
+            return tx.get(topic, key, partition=0)
+        with self.store.autocommit():
+            return topic.get(key, partition=0)
+
     # Queues
 
     def queue(self, name: str, level: str) -> Topic[bytes, Any]:
@@ -148,12 +155,12 @@ class TaskTopics:
         """Return a task's `[args, kwargs]` as JSON, or None if they have expired."""
         if state.arguments != NULL:
             return bytes(state.arguments)
-        record = self.arguments.get(key_of(state.id), partition=0)
+        record = self.get(self.arguments, key_of(state.id))
         return None if record is None else bytes(record.value)
 
     def unfinished(self, task_id: str, tx: Transaction | None = None) -> Unfinished | None:
         """Look up a task that is READY or RUNNING, as a precondition of a transaction if one is passed."""
-        record = _get(self.states, key_of(task_id), tx)
+        record = self.get(self.states, key_of(task_id), tx)
         if record is None:
             return None
         return Unfinished(decode(task_id, record.value, UNFINISHED), record.offset)
@@ -189,7 +196,7 @@ class TaskTopics:
 
     def entry(self, key: tuple[str, ...], kind: type[T], tx: Transaction | None = None) -> T | None:
         """Look up an entry, as a precondition of a transaction if one is passed. An invalid one counts as absent."""
-        record = _get(self.keys, encode(key), tx)
+        record = self.get(self.keys, encode(key), tx)
         if record is None:
             return None
         try:
@@ -206,12 +213,6 @@ class TaskTopics:
     def delete_entry(self, tx: Transaction, key: tuple[str, ...]) -> None:
         """Delete an entry."""
         tx.send(self.keys, None, key=encode(key), partition=0)
-
-
-def _get(topic: Topic[bytes, Any], key: bytes, tx: Transaction | None) -> Record[bytes, Any] | None:
-    if tx is None:
-        return topic.get(key, partition=0)
-    return tx.get(topic, key, partition=0)
 
 
 def prefixes(store: Store) -> list[str]:

@@ -68,6 +68,8 @@ class Handler:
         """Return the context in which an attempt starts."""
         context = self._lifespan_context.copy()
         context.run(current_attempt.set, attempt)
+        if attempt.transaction is not None:
+            context.run(attempt.transaction.enclose)
         return context
 
     def run(self, attempt: Attempt) -> None:

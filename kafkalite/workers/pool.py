@@ -17,6 +17,7 @@ from typing import Any, Final, Literal, Unpack
 
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
+from kafkalite.common import enclosing
 from kafkalite.errors import ConfigError
 from kafkalite.log import end_silence
 from kafkalite.system import greenlets, init_process
@@ -96,6 +97,8 @@ def run(
     check_count("workers", workers, MAX_WORKERS)
     if type(max_crashes) is not int or max_crashes < 0:
         raise ConfigError(f"max_crashes={max_crashes!r} is not valid: pass an int, 0 or more")
+
+    enclosing.refuse_write(group._backend, "the work of a pool", "run the pool outside the transaction")
 
     # A pool catches its handler's exceptions, so without a log nobody would learn of them.
     end_silence()

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.store import Store
-from kafkalite.api.transaction import Transaction, TransactionPhase
+from kafkalite.api.transaction import Transaction, TransactionPhase, begin_without_block
 from kafkalite.backend import MemberOffsets
 from kafkalite.config import MIB
 from kafkalite.errors import KafkaliteError, TransactionStateError
@@ -25,12 +25,16 @@ class AttemptTransaction:
         handle = store._handle
         self._owner = _AttemptOffsets(store)
         self._transaction = Transaction(handle, handle.writer, store._own_topic, handle.writer_settings, self._owner)
-        self._transaction.__enter__()
+        begin_without_block(self._transaction)
 
         self.for_handler: object = self._transaction
         """The handler's argument `tx`."""
         if adapt is not None:
             self.for_handler = adapt(self._transaction)
+
+    def enclose(self) -> None:
+        """Make the transaction enclose the current context, which is the handler's."""
+        self._transaction._scope.enter()
 
     def is_open(self) -> bool:
         """Return False if the handler has tried to end the transaction itself."""
@@ -118,7 +122,7 @@ def _async_adapter(store: Store) -> Callable[[Transaction], object]:
 
     def adapt(transaction: Transaction) -> aio.Transaction:
         wrapper = aio.Transaction(context, lambda _: transaction, None)
-        wrapper._is_open = True
+        wrapper._mark_open()
         return wrapper
 
     return adapt

@@ -17,6 +17,7 @@ from functools import cached_property, partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
 from kafkalite.backend import Backend, Commit
+from kafkalite.common import enclosing
 from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import Append
 from kafkalite.common.topic_state import TopicState
@@ -181,7 +182,8 @@ class Delivery(Generic[T], metaclass=AnswersHabits):
         def run_callback() -> None:
             reset_token = _is_in_callback.set(True)
             try:
-                fn(self)
+                with enclosing.suspended():
+                    fn(self)
             except Exception:  # noqa: BLE001  (a user's callback may raise anything; the others still run)
                 rarely.exception("a delivery's callback failed")
             finally:

@@ -7,11 +7,12 @@ to one that ran alone at that moment.
 Records are kept serialized, so handles with different serdes share a view, and no two reads share a mutable value.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
-from kafkalite.api.writing.delivery import NO_OFFSET, ROW, PendingBatch
+from kafkalite.api.writing.delivery import ROW, PendingBatch
 from kafkalite.backend import Backend, Fetched, Source
 from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import NO_RECORD, Expectation
@@ -21,12 +22,15 @@ from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.system import clock
 
+UNCOMMITTED_OFFSET: Final = -2
+"""The offset with which a transaction reads its own records. -1 would mean "no record" as `expected_key_offset`."""
+
 Written = tuple[bytes | None, int, HeaderTuple | None]
 """The value, timestamp and headers of a record that is not committed yet."""
 
 
 class TopicView:
-    """The reads and writes of one transaction in one topic. The transaction's first `get` on the topic creates it.
+    """The reads and writes of one transaction in one topic. The transaction's first lookup in the topic creates it.
 
     `batches` have the records that the transaction has sent to the topic by then. `log_ids` identify the partitions
     that the topic had when those records were assigned to partitions.
@@ -40,8 +44,8 @@ class TopicView:
         self._log_ids = log_ids
         self._reads: dict[tuple[int, bytes], Fetched | None] = {}
         """By partition and key, the result of the first read from the backend. None if there was no record."""
-        self._writes: dict[tuple[int, bytes | None], Written] = {}
-        """By partition and key, the last record that the transaction has sent."""
+        self._writes: defaultdict[tuple[int, bytes | None], list[Written]] = defaultdict(list)
+        """By partition and key, the records that the transaction has sent, in order."""
 
         # A batch from `send_many` has columns. One from `send` has a flat list, with `ROW` entries for each record.
         for batch in batches:
@@ -54,7 +58,7 @@ class TopicView:
 
     def write(self, partition: int, key: bytes | None, record: Written) -> None:
         """Make a record that the transaction has sent the latest of its key."""
-        self._writes[partition, key] = record
+        self._writes[partition, key].append(record)
 
     def write_many(self, partition: int, columns: RawColumns) -> None:
         """Like `write`, for whole columns."""
@@ -64,8 +68,8 @@ class TopicView:
         timestamps_ms = columns.timestamps_ms or repeat(clock.now_ms())
         headers = columns.headers or repeat(None)
         records = zip(columns.values, timestamps_ms, headers, strict=False)
-        locations = zip(repeat(partition), columns.keys)
-        self._writes.update(zip(locations, records, strict=True))
+        for key, record in zip(columns.keys, records, strict=True):
+            self._writes[partition, key].append(record)
 
     def has_read(self, partition: int, key: bytes) -> bool:
         """Return whether `get` can return this key without the backend."""
@@ -86,18 +90,35 @@ class TopicView:
             self._adopt_partitions()
         self._reads[location] = stored_record
 
-        sent_record = self._writes.get(location)
-        if sent_record is None:
+        if location not in self._writes:
             if stored_record is None or stored_record.source is source:
                 return stored_record
             # The first read may have been through another handle, with other serdes.
             return stored_record._replace(source=source)
 
-        value, timestamp_ms, headers = sent_record
+        sent_record = self._writes[location][-1]
+        value, _, _ = sent_record
         if value is None:
             return None
-        columns = Columns((NO_OFFSET,), (timestamp_ms,), (key,), (value,), (headers or NO_HEADERS,))
-        return Fetched(source, key_partition, columns, leader_epoch=-1, is_log_append_time=False)
+        return _as_fetched(source, key_partition, key, sent_record)
+
+    def sent_records(self, source: Source, key: bytes, partitions: Iterable[int]) -> list[Fetched]:
+        """Return each record of a key that the transaction has sent to these partitions, including tombstones."""
+        return [
+            _as_fetched(source, partition, key, record)
+            for partition in partitions
+            for record in self._writes.get((partition, key), ())
+        ]
+
+    def is_latest_sent(self, partition: int, key: bytes | None, offset: int) -> bool:
+        """Return whether a key was read, and an `expected_key_offset` stands for its latest sent record."""
+        location = (partition, key)
+        if location not in self._reads or location not in self._writes:
+            return False
+
+        value, _, _ = self._writes[location][-1]
+        is_deleted = value is None
+        return offset == UNCOMMITTED_OFFSET or (is_deleted and offset == NO_RECORD)
 
     def _look_up(self, source: Source, key: bytes, partition: int) -> Fetched | None:
         return self._backend.get(source, key, lambda _: partition)
@@ -128,6 +149,12 @@ class TopicView:
             Expectation(self._topic, self._log_ids[partition], key, _offset_of(record), partition_count)
             for (partition, key), record in self._reads.items()
         ]
+
+
+def _as_fetched(source: Source, partition: int, key: bytes, record: Written) -> Fetched:
+    value, timestamp_ms, headers = record
+    columns = Columns((UNCOMMITTED_OFFSET,), (timestamp_ms,), (key,), (value,), (headers or NO_HEADERS,))
+    return Fetched(source, partition, columns, leader_epoch=-1, is_log_append_time=False)
 
 
 def _offset_of(record: Fetched | None) -> int:

@@ -19,7 +19,7 @@ A server has more pools, so that no kind of request can occupy the threads of an
 import operator
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -66,7 +66,8 @@ class Threads:
         self.check_open()
         if pool not in self._pools:
             self._pools[pool] = ThreadPoolExecutor(max_workers=SIZES[pool], thread_name_prefix=pool)
-        return self._pools[pool].submit(self._run, work)
+        # From Python 3.14, a thread may have inherited the context of the task that happened to start it.
+        return self._pools[pool].submit(Context().run, self._run, work)
 
     async def call(self, work: Callable[[], T], pool: str = COMMITS) -> T:
         """Run `work` in a thread, and return or raise its outcome. Canceling the task does not stop it."""
