@@ -39,7 +39,9 @@ def book(path: Path) -> None:
                 with producer.transaction(group) as tx:
                     tx.send(bookings, payment.value)
                     if payment.value in FATAL_PAYMENTS:
-                        die_once(deaths, payment.value)
+                        # The record of the death must outlast the transaction that it interrupts.
+                        with store.autocommit():
+                            die_once(deaths, payment.value)
 
 
 def main() -> None:

@@ -114,7 +114,11 @@ class Awaiting:
         return attribute
 
     def __enter__(self) -> Any:
-        return self.loop.call(self.wrapped.__aenter__)
+        entered = self.loop.call(self.wrapped.__aenter__)
+        if isinstance(self.wrapped, aio.Transaction):
+            # Each call is a task with a copy of this thread's context, so the block has to enclose this thread.
+            self.wrapped._sync._scope.enter()
+        return entered
 
     def __exit__(self, *error: object) -> None:
         self.loop.call(self.wrapped.__aexit__, *error)

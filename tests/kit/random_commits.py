@@ -176,7 +176,8 @@ class Workload:
             record = transaction.get(events, b"key1")
             has_conflict = self.mostly(False, True)
             if has_conflict:
-                events.append(b"conflict", key=b"key1")
+                with self.store.autocommit():
+                    events.append(b"conflict", key=b"key1")
             for target in topic, events:
                 transaction.send(target, self.value(), key=self.key())
         return record

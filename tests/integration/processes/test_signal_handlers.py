@@ -85,6 +85,7 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
         store.producer(linger_ms=NEVER_MS) as producer,
         store.consumer_group("g", ["t"]) as group,
         store.transaction() as transaction,
+        store.autocommit(),
     ):
         topic = store.topic("t")
         producer.send(topic, b"before").result()

@@ -228,7 +228,8 @@ class Round:
                     assert [record and record.value for record in records] == [before.get(read), before.get(written)]
                     total = 1 + before.get(read, 0) + before.get(written, 0)
                     transaction.send(topic, total, key=written)
-                    topic.append(rival_value, key=rival)
+                    with self.store.autocommit():
+                        topic.append(rival_value, key=rival)
                     counters.pop(rival, None)
                     counters |= {} if rival_value is None else {rival: rival_value}
                     if chance.random() < 0.3:

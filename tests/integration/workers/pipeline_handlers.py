@@ -161,9 +161,10 @@ def count(record: Any, counts: Any, *, tx: Any) -> None:
     if record.value.startswith(b"overtaken") and values("began").count(record.value.decode()) <= 2:
         # Writing the same total again outdates the transaction's read. If the other partition commits first, that
         # outdates it too, and its count must not be overwritten.
-        latest = counts.get("total")
-        with contextlib.suppress(kafkalite.errors.OffsetConflictError):
-            counts.append(latest.value, key="total", expected_key_offset=latest.offset)
+        with counts._store.autocommit():
+            latest = counts.get("total")
+            with contextlib.suppress(kafkalite.errors.OffsetConflictError):
+                counts.append(latest.value, key="total", expected_key_offset=latest.offset)
         if record.value.endswith(b"raises"):
             raise ValueError("the state is inconsistent")
 

@@ -39,7 +39,7 @@ async def test_records_become_visible_together_on_exit(path: Path) -> None:
         assert many.result() == {0: range(2)}
         assert await values(first_topic) == [1]
         assert await values(second_topic) == [b"a", b"b"]
-        async with store.transaction() as first, store.transaction() as second:
+        async with store.transaction() as first, store.autocommit(), store.transaction() as second:
             await first.send(first_topic, 2)
             await second.send(first_topic, 3)
         assert sorted(await values(first_topic)) == [1, 2, 3]

@@ -291,7 +291,8 @@ def test_a_topic_deleted_meanwhile_fails_the_commit_as_a_whole(store: Store) -> 
     with pytest.raises(UnknownTopicError), store.transaction() as tx:
         tx.send(a, b"x")
         tx.send(b, b"x")
-        store.delete_topic("b")
+        with store.autocommit():
+            store.delete_topic("b")
     assert values(store, "a") == []
 
 

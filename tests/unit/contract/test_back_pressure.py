@@ -71,7 +71,8 @@ def test_a_refused_commit_can_be_repeated(small: kafkalite.Store, fraction: floa
                 transaction.commit()
         assert not delivery.done()
 
-        small.delete_topic("t")
+        with small.autocommit():
+            small.delete_topic("t")
         transaction.commit()
 
     assert results.end_offsets() == {0: 1}

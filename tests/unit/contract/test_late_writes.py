@@ -40,7 +40,8 @@ def test_late_writes_see_the_latest_value_and_each_other(store: Store, totals: T
         for _ in range(2):
             write_at_commit(tx, lambda late: increment(late, totals))
         delivery = tx.send(totals, 0, key="own")
-        totals.append(10, key="late")
+        with store.autocommit():
+            totals.append(10, key="late")
 
     assert values(totals) == [10, 0, 11, 12]
     assert delivery.result().offset == 1

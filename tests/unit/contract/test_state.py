@@ -58,7 +58,7 @@ def test_the_batched_counter_counts_every_record_despite_conflicts(store: kafkal
 
                 # Cause one conflict before the group has committed offsets, and one after.
                 if number in (0, 3):
-                    with store.transaction() as rival:
+                    with store.autocommit(), store.transaction() as rival:
                         increment(rival, counts, click.key)
                     expected_counts[click.key] += 1
 
@@ -74,7 +74,7 @@ def test_get_returns_the_same_as_topic_get(store: kafkalite.Store) -> None:
     table.append_many([1, 2, 3, None], keys=["a", "a", "gone", "gone"], headers=[{"h": b"1"}] * 4)
     table.append(4, key="a", partition=2)
 
-    with store.transaction() as transaction:
+    with store.transaction() as transaction, store.autocommit():
         for key in ("a", "gone", "never"):
             for partition in (None, 0, 1, 2):
                 assert transaction.get(table, key, partition=partition) == table.get(key, partition=partition)
@@ -123,13 +123,14 @@ def test_get_sees_the_transactions_own_writes(store: kafkalite.Store, reads_firs
         records = [transaction.get(table, key, partition=partition) for key, partition in expected_values]
         assert [value_of(record) for record in records] == list(expected_values.values())
         assert value_of(transaction.get("counts", b"a")) == (3).to_bytes(8)
-        assert value_of(table.get("a")) == 1  # outside of the transaction, nothing has changed yet
+        with store.autocommit():
+            assert value_of(table.get("a")) == 1  # outside of the transaction, nothing has changed yet
 
     # The transaction saw the records that are now stored, except that its own had no offsets yet.
     for (key, partition), record in zip(expected_values, records, strict=True):
         expected_record = table.get(key, partition=partition)
         if expected_record is not None and record is not None and expected_record.value != 1:
-            expected_record = expected_record._replace(offset=-1)
+            expected_record = expected_record._replace(offset=-2)
             if key == "c":
                 # `send_many` was given no timestamp for this record, so the stored one may differ.
                 expected_record = expected_record._replace(timestamp_ms=record.timestamp_ms)
@@ -146,7 +147,8 @@ def test_reads_are_repeatable_and_share_no_values(store: kafkalite.Store) -> Non
         cart.append("never sent")
         assert transaction.get(carts, "bob") is None
 
-        carts.append_many([["cup"], ["pot"]], keys=["alice", "bob"])
+        with store.autocommit():
+            carts.append_many([["cup"], ["pot"]], keys=["alice", "bob"])
 
         assert value_of(transaction.get(carts, "alice")) == ["tea"]
         assert transaction.get(carts, "bob") is None
@@ -180,7 +182,8 @@ def test_every_key_that_was_read_is_a_precondition(store: kafkalite.Store) -> No
             expectation = pytest.raises(OffsetConflictError, match=key) if is_conflict else nullcontext()
             with expectation, store.transaction() as transaction:
                 transaction.get(table, key)
-                table.append_many([*after, 0], keys=[key] * len(after) + ["unrelated"])
+                with store.autocommit():
+                    table.append_many([*after, 0], keys=[key] * len(after) + ["unrelated"])
                 if sends:
                     transaction.send(audit, b"")
 
@@ -197,10 +200,12 @@ def test_a_transaction_knows_whether_its_reads_are_outdated(store: kafkalite.Sto
         with store.transaction() as tx:
             tx.get(table, key)
             tx.send(table, 0, key=key)
-            table.append(0, key="unread")
+            with store.autocommit():
+                table.append(0, key="unread")
             assert not tx.has_outdated_reads()
 
-            table.append(value, key=key)
+            with store.autocommit():
+                table.append(value, key=key)
             assert tx.has_outdated_reads()
             tx.abort()
 
@@ -214,7 +219,7 @@ def test_there_is_no_write_skew(store: kafkalite.Store) -> None:
     with pytest.raises(OffsetConflictError, match="bob"), store.transaction() as alice:  # noqa: PT012
         assert alice.get(on_call, "bob")
         alice.send(on_call, None, key="alice")
-        with store.transaction() as bob:
+        with store.autocommit(), store.transaction() as bob:
             assert bob.get(on_call, "alice")
             bob.send(on_call, None, key="bob")
 
@@ -282,9 +287,10 @@ def test_compaction_neither_causes_nor_hides_a_conflict(store: kafkalite.Store, 
     # The key is deleted, removed by compaction, and written again with the value that the transaction has read.
     with pytest.raises(OffsetConflictError), store.transaction() as transaction:  # noqa: PT012
         increment(transaction, table, "a")
-        table.append_many([None, 1], keys=["a", "gone"])
-        assert compact() == [("gone", 1)]
-        table.append(3, key="a")
+        with store.autocommit():
+            table.append_many([None, 1], keys=["a", "gone"])
+            assert compact() == [("gone", 1)]
+            table.append(3, key="a")
     assert as_dict(table) == {"a": 3, "gone": 1}
 
 

@@ -177,7 +177,8 @@ def test_an_asyncio_transaction_resolves_a_unique_key_at_its_commit(app: Tasks) 
         async with app.astore.transaction() as tx:
             result = await task.using(transaction=tx).aenqueue(1)
             alias = app.get_result(result.id)
-            holder = await task.aenqueue(2)
+            with app.astore.autocommit():
+                holder = await task.aenqueue(2)
 
         assert result.id == holder.id
         with pytest.raises(TimeoutError, match=holder.id):

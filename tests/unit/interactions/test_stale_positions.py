@@ -46,7 +46,8 @@ def numbers(records: Iterable[kafkalite.Record[Any, Any]]) -> list[int]:
 def test_a_transaction_does_not_commit_offsets_for_a_log_that_was_replaced_meanwhile(store: Store, topic: Raw) -> None:
     with pytest.raises(UnknownTopicError), store.transaction() as transaction:
         transaction.send_offsets({FIRST: topic.end_offsets()[0]}, GroupMetadata("g"))
-        store.delete_topic("t")
+        with store.autocommit():
+            store.delete_topic("t")
         store.topic("t")
     assert read_offsets(engine_of(store), "g") == {}
 

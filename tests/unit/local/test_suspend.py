@@ -68,7 +68,8 @@ def test_a_member_stays_in_its_group(store: kafkalite.Store, manual_clock: Manua
 
 def test_pending_writes_do_not_time_out(store: kafkalite.Store, manual_clock: ManualClock) -> None:
     with store.producer() as producer, store.transaction() as transaction:
-        producer.send("t", b"v")
+        with store.autocommit():
+            producer.send("t", b"v")
         transaction.send("t", b"v")
         manual_clock.suspend(HOUR)
         manual_clock.advance(20)

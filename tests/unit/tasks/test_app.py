@@ -371,7 +371,7 @@ def refused_by_testing() -> Any:
 def test_an_open_producer_or_transaction_cannot_bypass_testing(app: Tasks) -> None:
     events = app.store.topic("events", value=int)
 
-    with app.store.producer() as producer, app.store.transaction() as tx:
+    with app.store.producer() as producer, app.store.transaction() as tx, app.store.autocommit():
         producer.send(events, 1)
         tx.send(events, 2)
         with app.testing():
@@ -391,7 +391,7 @@ def test_an_open_producer_or_transaction_cannot_bypass_testing(app: Tasks) -> No
 def test_an_asyncio_producer_or_transaction_cannot_bypass_testing(app: Tasks) -> None:
     async def send() -> None:
         events = await app.astore.topic("events", value=int)
-        async with app.astore.producer() as producer, app.astore.transaction() as tx:
+        async with app.astore.producer() as producer, app.astore.transaction() as tx, app.astore.autocommit():
             await producer.send(events, 1)
             await tx.send(events, 2)
             with app.testing():

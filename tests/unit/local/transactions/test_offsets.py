@@ -132,7 +132,8 @@ def test_topic_deleted_before_the_commit_aborts_the_transaction(store: Store) ->
     with pytest.raises(UnknownTopicError), store.transaction() as tx:
         tx.send("t", b"x", partition=1)
         tx.send_offsets({TopicPartition("other", 0): 0}, GroupMetadata("g"))
-        store.delete_topic("other")
+        with store.autocommit():
+            store.delete_topic("other")
     assert values(store) == [b"a", b"b"]
 
 
