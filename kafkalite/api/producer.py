@@ -23,18 +23,18 @@ because they may refresh the topic's state before they refuse a record. The *for
 """
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.api.writing import bulk
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS, CommitQueue
-from kafkalite.api.writing.delays import due_time
+from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import (
     NOT_QUEUED,
     BatchSend,
@@ -47,7 +47,7 @@ from kafkalite.api.writing.delivery import (
 )
 from kafkalite.common import calls, enclosing
 from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.encoder import TopicEncoder, checked_column, header_tuple
+from kafkalite.common.encoder import TopicEncoder, header_tuple
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
@@ -55,13 +55,13 @@ from kafkalite.common.topic_state import TopicState
 from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import (
     ClosedError,
-    ConfigError,
     DeliveryError,
     ForkedError,
     InterruptedCallError,
     KafkaliteError,
     KafkaTimeoutError,
     OutcomeUnknownError,
+    SerializationError,
     StoreFailedError,
     TransactionStateError,
     UnknownPartitionError,
@@ -71,6 +71,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.formats.serde import serialize_column
 from kafkalite.habits import AnswersHabits
 from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
@@ -86,7 +87,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 RECORDS_PER_CHUNK: Final = 10_000
-"""How many records `send_many` takes from its iterables at a time."""
+"""How many records `send_many` takes from its lists at a time, at most."""
+CHUNKS_PER_BUFFER: Final = 4
+"""How many chunks of `send_many` fit in `buffer_memory`. The rest leaves room for their encoded copies."""
+STREAM_COMMIT_BYTES: Final = 1024 * 1024
+"""How many bytes of full batches share a flush while `send_many` reads a lazy iterable."""
 RECORD_OVERHEAD: Final = 8
 """The bytes that `send` counts for each record, in addition to its key, value and headers."""
 MAX_TARGETS: Final = 10_000
@@ -225,6 +230,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._writer, self.settings, lambda topic: self._buffers[topic].encoder, is_remote=self._backend.is_remote
         )
         self._is_commit_scheduled = False
+        self._streaming_threads: set[int] = set()
+        """The threads in which `send_many` is reading a lazy iterable."""
 
     def __repr__(self) -> str:
         suffix = ", closed" if self._closed else ""
@@ -607,6 +614,9 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     ) -> Delivery[OffsetRanges]:
         """Send many records efficiently. They are committed batch by batch, not atomically.
 
+        Lists are fastest. Each item of a generator is sent before the next one is requested, as in a loop of `send`
+        calls. So a generator may be endless, wait for input, or read from a group. Stored records are freed.
+
         If this raises, records from earlier in the iterable may still be committed.
 
         Args:
@@ -636,6 +646,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
                 transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`. What this call has sent may still be
                 committed later.
+            DeliveryError: So many records of a generator have failed that they fill `buffer_memory`.
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
@@ -645,21 +656,70 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             partition = plain(partition)
             target.encoder.check_partition(partition, self._max_block)
         due_ms = due_time(delay, deliver_at, self._writer)
-        columns = [_iterate_column(column) for column in (values, keys, headers, timestamps_ms)]
+        columns = (values, keys, headers, timestamps_ms)
 
-        # The iterables are sent in chunks, so that commits begin before they end. The delivery keeps every batch.
-        batches_by_chunk: list[list[PendingBatch]] = []
-        first_index = 0
-        while True:
-            chunk = [_next_entries(column) for column in columns]
-            chunk_values, *other_columns = chunk
-            if not chunk_values:
-                _refuse_extra_entries(other_columns)
-                return delivery_of(PendingGroup(batches_by_chunk))
+        if bulk.has_lazy_column(columns):
+            return delivery_of(self._send_stream(topic, target, columns, partition, due_ms))
 
-            batches_by_chunk.append(self._send_chunk(target, chunk, partition, due_ms, first_index))
+        pending = PendingGroup()
+        chunk_bytes = max(1, self.settings["buffer_memory"] // CHUNKS_PER_BUFFER)
+        for chunk in bulk.read_chunks(columns, target.encoder.value_serde, RECORDS_PER_CHUNK, chunk_bytes):
+            pending.add_chunk(self._send_chunk(target, chunk, partition, due_ms))
             self._hooks.on_full()
-            first_index += RECORDS_PER_CHUNK
+        return delivery_of(pending)
+
+    def _send_stream(
+        self, topic: Any, target: _SendTarget, columns: Sequence[bulk.Column], partition: int | None, due_ms: int | None
+    ) -> PendingGroup:
+        """Send the records of lazy columns one by one, and commit the last batches without lingering."""
+        pending = PendingGroup()
+        encoder = target.encoder
+        due: Any = None if due_ms is None else FixedDueTime(due_ms)
+        _, keys, _, _ = columns
+        # `send` would put a short stream without keys into a single partition, whereas a list is spread evenly.
+        rotates_partitions = partition is None and keys is None and encoder.state.partition_count > 1
+        first_partition = encoder.next_keyless_partition()
+
+        try:
+            self._streaming_threads.add(threading.get_ident())
+            for index, (value, key, headers, timestamp_ms) in enumerate(bulk.read_rows(columns)):
+                if rotates_partitions:
+                    partition = (first_partition + index) % encoder.state.partition_count
+                try:
+                    delivery = self.send(
+                        topic,
+                        value,
+                        key=key,
+                        partition=partition,
+                        timestamp_ms=timestamp_ms,
+                        headers=headers,
+                        delay=due,
+                    )
+                except SerializationError:
+                    # Serializing the record as part of a column raises an error that has its index.
+                    serialize_column(encoder.value_serde, [value], "values", index)
+                    serialize_column(encoder.key_serde, [key], "keys", index)
+                    raise
+                pending.add_record(delivery)
+                if pending.failed_bytes:
+                    self._limit_failures(pending)
+        finally:
+            self._streaming_threads.discard(threading.get_ident())
+
+        self._end_stream()
+        return pending
+
+    def _limit_failures(self, pending: PendingGroup) -> None:
+        """Raise `DeliveryError` if a stream's failed records, which cannot be freed, exceed `buffer_memory`."""
+        if pending.failed_bytes > self.settings["buffer_memory"]:
+            failures = [failure for batch in pending.failed_batches() for failure in batch.failures()]
+            raise DeliveryError(f"send_many has stopped, because {_describe_failures(failures)}", tuple(failures))
+
+    @lifecycle.call
+    def _end_stream(self) -> None:
+        if not self._closed:  # The iterable may have closed the producer, which has committed everything.
+            self._seal_all()
+            self._hooks.on_full()
 
     @lifecycle.call
     def _recent_target(self, topic: object) -> _SendTarget:
@@ -678,23 +738,14 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     @lifecycle.call
     def _send_chunk(
-        self,
-        target: _SendTarget,
-        chunk: Sequence[list[Any] | None],
-        partition: int | None,
-        due_ms: int | None,
-        first_index: int,
+        self, target: _SendTarget, chunk: bulk.Chunk, partition: int | None, due_ms: int | None
     ) -> list[PendingBatch]:
-        """Serialize one chunk of `send_many`, queue it as sealed batches, and return these.
-
-        `first_index` is the index of the chunk's first record among all values, for error messages.
-        """
+        """Validate one chunk of `send_many`, queue it as sealed batches, and return these."""
         encoder = target.encoder
         buffer = target.buffer
-        values, keys, headers, timestamps_ms = chunk
-        assert values is not None
-        columns = encoder.columns(
-            values, keys, headers, timestamps_ms, due_ms, first=first_index, max_block=self._max_block
+        first_index, raw_values, keys, headers, timestamps_ms = chunk
+        columns = encoder.complete_columns(
+            raw_values, keys, headers, timestamps_ms, due_ms, first=first_index, max_block=self._max_block
         )
         self._writer.validate(columns.timestamps_ms or (), columns.headers or (), False)
 
@@ -808,6 +859,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     @lifecycle.call
     def _commit_sealed(self) -> None:
         """Commit the sealed batches, or have the queue's thread do it. Then wait while `buffer_memory` is full."""
+        if threading.get_ident() in self._streaming_threads and self._queue.bytes < STREAM_COMMIT_BYTES:
+            # More batches are about to follow, and a flush for each would limit the stream to the disk's latency.
+            self._linger_from_now()
+            self._wait_for_memory()
+            return
+
         # A finalizer may send while its thread is committing. The interrupted commit then takes the new batch too.
         with suppress(InterruptedCallError):
             if not self._queue.start():
@@ -975,25 +1032,3 @@ def _describe_failures(failures: Sequence[Failure]) -> str:
 
     distinct_causes = dict.fromkeys(str(error) for error in errors[:SHOWN_FAILURES])
     return f"{', and '.join(outcomes)}: {'; '.join(distinct_causes)}"
-
-
-def _iterate_column(column: Iterable[Any] | None) -> Iterator[Any] | None:
-    """Validate an iterable argument of `send_many`, and return its iterator, or None if it was omitted."""
-    if column is None:
-        return None
-    return iter(checked_column(column))
-
-
-def _next_entries(column: Iterator[Any] | None) -> list[Any] | None:
-    """Return a column's entries for the next chunk of `send_many`, or None if the column was omitted."""
-    if column is None:
-        return None
-    return list(islice(column, RECORDS_PER_CHUNK))
-
-
-def _refuse_extra_entries(columns: Sequence[list[Any] | None]) -> None:
-    """Raise `ConfigError` if the other columns of `send_many` still have entries after its last value."""
-    if any(columns):
-        raise ConfigError(
-            "keys=, headers= or timestamps_ms= has more entries than there are values: pass one per value"
-        )

@@ -741,7 +741,9 @@ class Transaction(metaclass=AnswersHabits):
             if encoder.state in self._views and not due_ms:
                 for number, part in parts:
                     self._views[encoder.state].write_many(number, part)
-            return delivery_of(PendingGroup([batches]))
+            pending = PendingGroup()
+            pending.add_chunk(batches)
+            return delivery_of(pending)
 
     def _expect_key(
         self, encoder: TopicEncoder[Any, Any], partition: int, keys: Iterable[Any] | None, offset: int

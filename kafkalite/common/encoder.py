@@ -561,8 +561,25 @@ class TopicEncoder(Generic[K, V]):
         """
         if not isinstance(values, list | tuple):
             values = list(checked_column(values))
-        count = len(values)
         raw_values = serialize_column(self.value_serde, values, "values", first)
+        return self.complete_columns(
+            raw_values, keys, headers, timestamps_ms, due_ms, validate=validate, first=first, max_block=max_block
+        )
+
+    def complete_columns(
+        self,
+        raw_values: Sequence[Raw],
+        keys: Iterable[K | None] | None,
+        headers: Iterable[Headers] | None,
+        timestamps_ms: Iterable[int] | None,
+        due_ms: int | None,
+        *,
+        validate: bool = True,
+        first: int,
+        max_block: float | None,
+    ) -> "RawColumns":
+        """Like `columns`, for values that are serialized already."""
+        count = len(raw_values)
         raw_keys = None
         if keys is not None:
             raw_keys = serialize_column(self.key_serde, _column_of_length(keys, count, "keys"), "keys", first)

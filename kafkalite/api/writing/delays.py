@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kafkalite.api.batches import decode_records
 from kafkalite.api.positions import timestamp_of
@@ -24,7 +24,16 @@ NS_PER_MS: Final = 1_000_000
 NS_PER_SECOND: Final = 1e9
 
 
-def due_time(delay: float | timedelta | None, deliver_at: datetime | None, writer: Writer) -> int | None:
+class FixedDueTime(NamedTuple):
+    """A `delay` that repeats an earlier result of `due_time`, for the records of one `send_many`.
+
+    With `deliver_at` instead, those sent after that time would bypass the schedule, and overtake the earlier ones.
+    """
+
+    due_ms: int
+
+
+def due_time(delay: float | timedelta | FixedDueTime | None, deliver_at: datetime | None, writer: Writer) -> int | None:
     """Validate the arguments `delay` and `deliver_at`, and return when their record is due.
 
     Returns:
@@ -37,6 +46,8 @@ def due_time(delay: float | timedelta | None, deliver_at: datetime | None, write
     """
     if delay is None and deliver_at is None:
         return None
+    if isinstance(delay, FixedDueTime):
+        return delay.due_ms
 
     now_ns = clock.wall_ns()
     if deliver_at is None:

@@ -444,9 +444,9 @@ class PendingBatch:
         self.has_callbacks = True
         self.when_done(partial(self.queue.call_back, call))
 
-    def mark_reported(self) -> None:
-        """Record that the user has seen the failure of all records."""
-        self._reported.update(range(self.count))
+    def mark_reported(self, indexes: Iterable[int]) -> None:
+        """Record that the user has seen the failure of these records."""
+        self._reported.update(indexes)
 
     def is_reported(self) -> bool:
         """Return whether the user has seen the failure of every record."""
@@ -544,61 +544,128 @@ lifecycle.at_fork(in_child=_replace_outcome_lock)
 
 
 class PendingGroup:
-    """The batches of one `send_many`, as a single `Pending`. Each chunk has the batches that were encoded together."""
+    """The records of one `send_many`, as a single `Pending`. Of a stored batch, it keeps only the offsets."""
 
-    def __init__(self, chunks: Sequence[Sequence[PendingBatch]]) -> None:
-        self._chunks = chunks
-        self._batches = list(itertools.chain.from_iterable(chunks))
+    def __init__(self) -> None:
+        self.failed_bytes = 0
+        """The size of the failed batches, which stay in memory so that their records can be reported."""
+        self._unstored: dict[PendingBatch, list[object]] = {}
+        """The pending and failed batches, each with the tokens of this call's records. No tokens means all records."""
+        self._ranges: dict[int, range] = {}
+        self._schedule_ids: list[str] = []
+        self._queue: CallsBack | None = None
 
     @cached_property
     def schedule_ids(self) -> Sequence[str]:
-        """The schedule ids in the order of their records. Ids ascend only within a chunk, so each is sorted alone."""
-        schedule_ids: list[str] = []
-        for chunk in self._chunks:
-            chunk_ids: list[bytes] = []
-            for batch in chunk:
-                if batch.columns:
-                    chunk_ids += batch.columns.schedule_ids
-            schedule_ids += in_sent_order(chunk_ids)
-        return tuple(schedule_ids)
+        """The schedule ids in the order of their records, once all records are added."""
+        return tuple(self._schedule_ids)
+
+    def add_chunk(self, batches: Sequence[PendingBatch]) -> None:
+        """Add whole batches that were encoded together."""
+        schedule_ids: list[bytes] = []
+        for batch in batches:
+            if batch.columns:
+                schedule_ids += batch.columns.schedule_ids
+            self._track(batch, [])
+        self._schedule_ids += in_sent_order(schedule_ids)
+
+    def add_record(self, delivery: Delivery[RecordMetadata]) -> None:
+        """Add a record from `send`, whose batch may also have the records of other calls."""
+        batch = delivery._pending
+        assert isinstance(batch, PendingBatch)
+        token = delivery._token
+        if isinstance(token, bytes):
+            self._schedule_ids.append(token.hex())
+
+        own_tokens = self._unstored.get(batch)
+        if own_tokens is None:
+            self._track(batch, [token])
+            return
+
+        own_tokens.append(token)
+        if batch.is_done:
+            # Another thread may have released the batch before it saw this token.
+            self._release_if_stored(batch, own_tokens)
+
+    @lifecycle.call
+    def _track(self, batch: PendingBatch, own_tokens: list[object]) -> None:
+        self._queue = batch.queue
+        self._unstored[batch] = own_tokens
+        batch.when_done(partial(self._on_batch_done, batch, own_tokens))
+
+    def _on_batch_done(self, batch: PendingBatch, own_tokens: list[object]) -> None:
+        if batch.error is not None:
+            self.failed_bytes += batch.size
+        self._release_if_stored(batch, own_tokens)
+
+    @lifecycle.call
+    def _release_if_stored(self, batch: PendingBatch, own_tokens: list[object]) -> None:
+        """Replace a batch that is done with its offsets, unless it has failed. Repeating this is harmless."""
+        if batch.error is not None:
+            return
+
+        # Records have no offsets if they are scheduled, or were sent with `acks=0`.
+        if batch.offsets:
+            first_index = batch.index_of(own_tokens[0]) if own_tokens else 0
+            last_index = batch.index_of(own_tokens[-1]) if own_tokens else -1
+            start = batch.offsets[first_index]
+            end = batch.offsets[last_index] + 1
+            with _outcome_lock:
+                known = self._ranges.get(batch.partition, range(start, end))
+                self._ranges[batch.partition] = range(min(known.start, start), max(known.stop, end))
+        self._unstored.pop(batch, None)
+
+    def unstored_batches(self) -> list[PendingBatch]:
+        """Return the pending and failed batches. This is a copy, because the committing thread removes batches."""
+        return list(self._unstored)
+
+    def failed_batches(self) -> list[PendingBatch]:
+        """Return the batches whose commit has failed, oldest first."""
+        return [batch for batch in self.unstored_batches() if batch.error is not None]
+
+    def _own_indexes(self, failed_batch: PendingBatch) -> Sequence[int]:
+        own_tokens = self._unstored[failed_batch]
+        if own_tokens:
+            return [failed_batch.index_of(token) for token in own_tokens]
+        return range(failed_batch.count)
 
     @property
     def is_done(self) -> bool:
-        return all(batch.is_done for batch in self._batches)
+        return all(batch.is_done for batch in self.unstored_batches())
 
     def wait(self, deadline: Deadline) -> None:
-        for batch in self._batches:
+        for batch in self.unstored_batches():
             if not batch.is_done:
                 batch.wait(deadline)
 
     def error_of(self, _token: None) -> BaseException | None:
         """Return the error of the first failed batch, if there is one. It reports the failures of all batches."""
-        failed_batches = [batch for batch in self._batches if batch.error is not None]
+        failed_batches = self.failed_batches()
         if not failed_batches:
             return None
 
         for batch in failed_batches:
-            batch.mark_reported()
+            batch.mark_reported(self._own_indexes(batch))
         return failed_batches[0].error
 
     def take_error(self, _token: None) -> None:
-        for batch in self._batches:
-            if batch.send is not None and batch.error is not None:
-                batch.send.take_errors(range(batch.count))
+        for batch in self.failed_batches():
+            if batch.send is not None:
+                batch.send.take_errors(self._own_indexes(batch))
 
     def outcome_of(self, _token: None) -> OffsetRanges:
         """Return the offsets from the first record to the last, by partition."""
-        ranges = OffsetRanges()
+        # A batch is done just before the committing thread releases it.
+        for batch, own_tokens in self._unstored.copy().items():
+            self._release_if_stored(batch, own_tokens)
+
+        ranges = OffsetRanges(self._ranges)
         ranges.schedule_ids = self.schedule_ids
-        for batch in self._batches:
-            if not batch.offsets:
-                continue  # The records are scheduled, or were sent with `acks=0`.
-            start = ranges[batch.partition].start if batch.partition in ranges else batch.offsets[0]
-            ranges[batch.partition] = range(start, batch.offsets[-1] + 1)
         return ranges
 
     def when_done(self, call: Callable[[], None]) -> None:
-        pending_count = len(self._batches)
+        batches = self.unstored_batches()
+        pending_count = len(batches)
         if not pending_count:
             call()
 
@@ -610,15 +677,14 @@ class PendingGroup:
             if is_last:
                 call()
 
-        for batch in self._batches:
+        for batch in batches:
             batch.when_done(on_batch_done)
 
     def call_back(self, call: Callable[[], None]) -> None:
-        if not self._batches:
+        if self._queue is None:  # There are no records.
             call()
             return
 
-        for batch in self._batches:
+        for batch in self.unstored_batches():
             batch.has_callbacks = True
-        queue = self._batches[0].queue  # All batches have the same queue.
-        self.when_done(partial(queue.call_back, call))
+        self.when_done(partial(self._queue.call_back, call))

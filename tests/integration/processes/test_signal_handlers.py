@@ -5,6 +5,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from itertools import repeat
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -253,8 +254,16 @@ def test_close_ends_a_send_many_of_an_endless_iterable(target: Path | str, handl
     with kafkalite.connect(target) as store, store.producer() as producer:
         handle(producer.close)
         interrupt_in("by_partition")
-        assert outcome(lambda: producer.send_many("t", iter(lambda: b"v", None))) is ClosedError
+        assert outcome(lambda: producer.send_many("t", repeat(b"v"))) is ClosedError
     assert len(values(target)) == kafkalite.api.producer.RECORDS_PER_CHUNK
+
+
+def test_close_ends_a_send_many_of_an_endless_generator(target: Path | str, handle: Handle) -> None:
+    with kafkalite.connect(target) as store, store.producer() as producer:
+        handle(producer.close)
+        interrupt_in("add_record")
+        assert outcome(lambda: producer.send_many("t", iter(lambda: b"v", None))) is ClosedError
+    assert values(target) == [b"v"]
 
 
 def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle: Handle) -> None:

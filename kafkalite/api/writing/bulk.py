@@ -1,0 +1,123 @@
+"""Reads the *columns* of `send_many`: its values, keys, headers and timestamps. An omitted column is None.
+
+Columns that are in memory are read in *chunks* of many records, which is fastest.
+
+A *lazy* column, such as a generator, runs the program's code for each entry. That code may confirm a group's record,
+commit, send, block or raise. So lazy columns are read in *rows*, and each row is sent before the next one is read. No
+record then waits anywhere but in a producer's batch, where `linger_ms`, `buffer_memory` and the groups account for it.
+"""
+
+from collections.abc import Iterable, Iterator, MappingView, Sequence
+from itertools import islice, repeat
+from typing import Any, Final, NamedTuple
+
+from kafkalite.common.encoder import checked_column
+from kafkalite.errors import ConfigError
+from kafkalite.formats.serde import BatchSerde, serialize_column
+from kafkalite.log import plural
+from kafkalite.model import Raw
+
+FIRST_STEP_RECORDS: Final = 8
+MAX_STEP_RECORDS: Final = 256
+"""A value's size is unknown until it is serialized, so a chunk grows in steps of at most this many values."""
+
+Column = Iterable[Any] | None
+Row = tuple[Any, Any, Any, Any]
+"""The value, key, headers and timestamp of one record."""
+
+_IN_MEMORY: Final = (list, tuple, range, set, frozenset, dict, repeat, MappingView)
+_END: Final = object()
+
+
+class Chunk(NamedTuple):
+    """Consecutive records of `send_many`. Only their values are serialized yet."""
+
+    first_index: int
+    raw_values: list[Raw]
+    keys: list[Any] | None
+    headers: list[Any] | None
+    timestamps_ms: list[Any] | None
+
+
+def has_lazy_column(columns: Sequence[Column]) -> bool:
+    """Return whether reading these columns may run the program's code."""
+    for column in columns:
+        # A length proves nothing: a progress bar around a generator has one. `__array__` marks NumPy's protocol.
+        if column is not None and not isinstance(column, _IN_MEMORY) and not hasattr(column, "__array__"):
+            return True
+    return False
+
+
+def read_rows(columns: Sequence[Column]) -> Iterator[Row]:
+    """Yield each record without reading ahead. Raises `ConfigError` if the columns differ in length."""
+    values, keys, headers, timestamps_ms = map(_iterate, columns)
+    assert values is not None
+
+    for index, value in enumerate(values):
+        key = None if keys is None else _next_entry(keys, "keys", index)
+        pairs = () if headers is None else _next_entry(headers, "headers", index)
+        timestamp_ms = None if timestamps_ms is None else _next_entry(timestamps_ms, "timestamps_ms", index)
+        yield value, key, pairs, timestamp_ms
+    _refuse_extra_entries([keys, headers, timestamps_ms])
+
+
+def read_chunks(columns: Sequence[Column], serde: BatchSerde[Any], max_records: int, max_bytes: int) -> Iterator[Chunk]:
+    """Yield chunks whose values, serialized with `serde`, have up to about `max_bytes`.
+
+    If the columns differ in length, so do those of a chunk, or this raises `ConfigError`.
+    """
+    values, *other_columns = map(_iterate, columns)
+    assert values is not None
+
+    first_index = 0
+    step_records = FIRST_STEP_RECORDS
+    has_ended = False
+    while not has_ended:
+        raw_values: list[Raw] = []
+        size = 0
+        while len(raw_values) < max_records and size < max_bytes:
+            step = list(islice(values, min(step_records, max_records - len(raw_values))))
+            if not step:
+                has_ended = True
+                break
+            raw_step = serialize_column(serde, step, "values", first_index + len(raw_values))
+            raw_values += raw_step
+            step_bytes = sum(map(len, filter(None, raw_step)))
+            size += step_bytes
+            fitting_records = max_bytes * len(step) // max(1, step_bytes)
+            step_records = max(1, min(fitting_records, MAX_STEP_RECORDS))
+
+        keys, headers, timestamps_ms = [_next_entries(column, len(raw_values)) for column in other_columns]
+        if has_ended:
+            _refuse_extra_entries(other_columns)
+        if raw_values:
+            yield Chunk(first_index, raw_values, keys, headers, timestamps_ms)
+        first_index += len(raw_values)
+
+
+def _iterate(column: Column) -> Iterator[Any] | None:
+    if column is None:
+        return None
+    return iter(checked_column(column))
+
+
+def _next_entry(column: Iterator[Any], name: str, index: int) -> Any:
+    entry = next(column, _END)
+    if entry is _END:
+        raise ConfigError(
+            f"{name}= has {plural(index, 'entry', 'entries')}, but there are more values: pass one per value"
+        )
+    return entry
+
+
+def _next_entries(column: Iterator[Any] | None, count: int) -> list[Any] | None:
+    if column is None:
+        return None
+    return list(islice(column, count))
+
+
+def _refuse_extra_entries(other_columns: Sequence[Iterator[Any] | None]) -> None:
+    """Raise `ConfigError` if the keys, headers or timestamps still have entries after the last value."""
+    for name, column in zip(("keys", "headers", "timestamps_ms"), other_columns, strict=True):
+        if _next_entries(column, 1):
+            raise ConfigError(f"{name}= has too many entries: pass one per value")
