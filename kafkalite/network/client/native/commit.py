@@ -10,12 +10,16 @@ has admitted are published.
 
 A *flight* is a commit as it is sent, from its first attempt until its outcome is known. Its `data.attempt` counts the
 attempts that the server may have stored, so 0 means that the commit is certainly not stored.
+
+A producer's batch is *postponed* if the server's store is too full or too busy to try it. No later batch is sent then,
+and `commit_all` raises the error as a local store does, so that the producer retries them all in order.
 """
 
 import contextlib
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 from kafkalite.backend import Commit, GroupOffsets, LetterCommit, MemberOffsets
@@ -32,6 +36,8 @@ from kafkalite.errors import (
     ProducerFencedError,
     RecordTooLargeError,
     SequenceError,
+    StoreBusyError,
+    StoreFullError,
     UnknownPartitionError,
     UnknownTopicError,
 )
@@ -57,7 +63,7 @@ from kafkalite.network.protocol.apis.commit import (
     Status,
     TransactionalClaim,
 )
-from kafkalite.network.protocol.extension import error_of
+from kafkalite.network.protocol.extension import ErrorDetails, error_of
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
 
@@ -116,6 +122,8 @@ class CommitWriter:
         self._flights: weakref.WeakKeyDictionary[Commit, _InFlightCommit] = weakref.WeakKeyDictionary()
         self._refitted: weakref.WeakSet[Commit] = weakref.WeakSet()
         """Commits that were refused as too large once: see `batches`."""
+        self._postponed: weakref.WeakKeyDictionary[Commit, ErrorDetails] = weakref.WeakKeyDictionary()
+        """The postponed commits, each with its reason."""
 
     def max_commit_bytes(self) -> int:
         """Return the maximum size of one commit. This blocks only if no request has been sent yet."""
@@ -134,7 +142,19 @@ class CommitWriter:
 
     def commit_all(self, commits: Sequence[Commit], timeout: float | None) -> None:
         """Commit in order, and retry until each outcome is known or `timeout` seconds have passed."""
+        if self._postponed and commits[0] in self._postponed:
+            # The store is probably still full. One batch finds that out, without sending the producer's whole buffer.
+            self._run_unless_postponed(commits[:1], timeout)
+        self._run_unless_postponed(commits, timeout)
+
+    def _run_unless_postponed(self, commits: Sequence[Commit], timeout: float | None) -> None:
+        """Send commits, including those postponed earlier. Raise the reason if the server postpones one now."""
+        for commit in commits:
+            self._postponed.pop(commit, None)
         self._run(commits, timeout, None)
+        for commit in commits:
+            if not commit.is_done:
+                raise error_of(self._postponed[commit])
 
     def claim(self, timeout: float) -> None:
         """Claim the transactional id, if there is one and this process has not claimed it yet."""
@@ -179,10 +199,10 @@ class CommitWriter:
         """Do nothing: the connection belongs to the store."""
 
     def _run(self, commits: Sequence[Commit], timeout: float | None, claim: TransactionalClaim | None) -> None:
-        """Send commits until all are done. If some may be stored when this fails, raise `OutcomeUnknownError`."""
+        """Send commits while any is ready. If some may be stored when this fails, raise `OutcomeUnknownError`."""
         retries = Retries(self._connection, timeout)
         try:
-            while pending := [commit for commit in commits if not commit.is_done]:
+            while pending := self._ready(commits):
                 if self._connection.in_doubt:
                     _attempt(retries, self._fence)
                 else:
@@ -199,6 +219,11 @@ class CommitWriter:
             if not isinstance(error, KafkaliteError):
                 raise error from unknown
             raise unknown from error
+
+    def _ready(self, commits: Sequence[Commit]) -> list[Commit]:
+        """Return the commits that have no outcome, up to the first one that is postponed."""
+        pending = [commit for commit in commits if not commit.is_done]
+        return list(takewhile(lambda commit: commit not in self._postponed, pending))
 
     def _fence(self, deadline: Deadline) -> KafkaliteError | None:
         """Send an empty attempt for commits that are in doubt. Return an error if that must be repeated."""
@@ -247,10 +272,13 @@ class CommitWriter:
             if len(response.results) != len(chosen):
                 raise ConnectionError(f"the broker returned {len(response.results)} results for {len(chosen)} commits")
             self._connection.leader = link.leader._replace(max_commit_bytes=response.max_commit_bytes)
-            first_commit, _ = chosen[0]
+            tried_indexes = [
+                index for index, result in enumerate(response.results) if result.status != Status.NOT_TRIED
+            ]
+            last_tried = max(tried_indexes, default=-1)
             errors = [
-                self._record(commit, flight, result, is_first=commit is first_commit)
-                for (commit, flight), result in zip(chosen, response.results, strict=True)
+                self._record(commit, flight, response.results[index], is_first=index == 0, can_wait=index > last_tried)
+                for index, (commit, flight) in enumerate(chosen)
             ]
             for error in errors:
                 if isinstance(error, NotLeaderError):
@@ -341,9 +369,12 @@ class CommitWriter:
         return flight
 
     def _record(
-        self, commit: Commit, flight: _InFlightCommit, result: CommitResult, *, is_first: bool
+        self, commit: Commit, flight: _InFlightCommit, result: CommitResult, *, is_first: bool, can_wait: bool
     ) -> KafkaliteError | None:
-        """Record an attempt's result. Return its error if the commit is still pending."""
+        """Record an attempt's result. Return its error if this call must send the commit again.
+
+        A commit `can_wait` if the server has tried neither it nor a later one, so that postponing it keeps the order.
+        """
         if result.failure is None:
             self._record_success(commit, flight, result)
             return None
@@ -364,7 +395,11 @@ class CommitWriter:
             self._refitted.add(commit)
             self._release(commit, flight)
             return error
-        self._fail(commit, flight, error)
+
+        if isinstance(error, StoreFullError | StoreBusyError) and can_wait and not commit.is_atomic:
+            self._postponed[commit] = result.failure
+        else:
+            self._fail(commit, flight, error)
         return None
 
     def _record_success(self, commit: Commit, flight: _InFlightCommit, result: CommitResult) -> None:
