@@ -21,7 +21,8 @@ calling Python's hooks, so each call first compares the process id (`notice_fork
 then, and may find their locks held by threads that it does not have.
 
 **Finalizers and exit.** The garbage collector may interrupt a commit, so the background thread closes leaked objects.
-Stores that are still open at exit are closed, so that they need no recovery.
+Stores that are still open at exit are closed, so that they need no recovery, and their producers store what they have
+buffered. A forked child of `multiprocessing` skips `atexit`, so a finalizer of that package closes them there.
 """
 
 import atexit
@@ -35,7 +36,7 @@ import threading
 import warnings
 import weakref
 from collections.abc import Callable
-from types import FrameType, FunctionType, MethodType
+from types import FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from kafkalite import interrupts
@@ -49,6 +50,8 @@ C = TypeVar("C", bound=type)
 Action = Callable[[], object]
 
 EXIT_TIMEOUT_SECONDS: Final = 10.0
+CHILD_EXIT_PRIORITY: Final = -sys.maxsize
+"""Below that of all other finalizers of `multiprocessing`, because those may still use a store."""
 _LIBRARIES: Final = sys.stdlib_module_names | {"kafkalite", "confluent_kafka", "msgpack", "msgspec", "zstandard"}
 """Packages whose frames are not user code."""
 _registry_keys: Final = itertools.count()
@@ -528,3 +531,55 @@ def _close_all() -> None:
     background.finish(EXIT_TIMEOUT_SECONDS)
     for action in after_stores_close:
         action()
+
+
+def _close_all_in_child() -> None:
+    """Stand in for `atexit` in a child of `multiprocessing` that was started with "fork" or "forkserver"."""
+    multiprocessing = sys.modules["multiprocessing"]
+    if multiprocessing.parent_process() is None or multiprocessing.get_start_method(allow_none=True) == "spawn":
+        return
+
+    if _other_program_threads():
+        # Older Pythons wait for these threads only after the finalizers. They then wait for this new one too.
+        threading.Thread(target=_close_all_after_threads, name="kafkalite-exit", daemon=False).start()
+    else:
+        _close_all()
+
+
+def _close_all_after_threads() -> None:
+    while threads := _other_program_threads():
+        threads[0].join()
+    _close_all()
+
+
+def _other_program_threads() -> list[threading.Thread]:
+    """Return the threads that keep this process from exiting, except for the caller and the main thread."""
+    excluded = (threading.current_thread(), threading.main_thread())
+    return [
+        thread for thread in threading.enumerate() if not thread.daemon and thread not in excluded and thread.is_alive()
+    ]
+
+
+def _add_child_finalizer(util: ModuleType) -> None:
+    util.Finalize(None, _close_all_in_child, exitpriority=CHILD_EXIT_PRIORITY)
+
+
+_is_watching_multiprocessing = False
+
+
+def _watch_multiprocessing() -> None:
+    """Register `_close_all_in_child` if `multiprocessing` is imported, as it is in each of its children."""
+    global _is_watching_multiprocessing  # noqa: PLW0603  (a forked child inherits this along with the registration)
+    util = sys.modules.get("multiprocessing.util")
+    # The class is missing while another thread is still importing the module.
+    if _is_watching_multiprocessing or util is None or not hasattr(util, "Finalize"):
+        return
+
+    _is_watching_multiprocessing = True
+    _add_child_finalizer(util)
+    # A child that is just starting discards all finalizers, and then calls these functions.
+    util.register_after_fork(util, _add_child_finalizer)
+
+
+_watch_multiprocessing()
+at_fork(in_child=_watch_multiprocessing)

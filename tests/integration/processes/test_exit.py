@@ -1,0 +1,65 @@
+"""A process that ends normally stores what it has buffered. One that is killed loses no input."""
+
+import multiprocessing
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import kafkalite
+from kafkalite import Store
+from tests.kit import procs
+
+pytestmark = pytest.mark.store("file")
+PROGRAM = Path(__file__).with_name("exiting_children.py")
+
+STALLED_GENERATOR = """
+import sys, kafkalite
+
+def values():
+    for record in group.records(until="end"):
+        yield record.value
+    print("waiting")
+    input()
+
+store = kafkalite.connect(sys.argv[1])
+with getattr(store, sys.argv[2])("g", store.topic("in")) as group, store.producer(linger_ms=3_600_000) as producer:
+    producer.send_many("out", values())
+"""
+
+
+@pytest.fixture(params=["file", "served"])
+def location(request: pytest.FixtureRequest, store: Store) -> Iterator[str]:
+    if request.param == "file":
+        yield store.location
+        return
+    with kafkalite.serve(store, port=0) as server:
+        yield f"kafka://{server.bootstrap}"
+
+
+@pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
+def test_children_of_multiprocessing_store_their_sends(store: Store, location: str, method: str) -> None:
+    topic = store.topic("t", value=str)
+    expected = ["own store", "main thread", "late thread", "inherited producer", "executor", "pool", "parent"]
+    if method != "fork":
+        expected.remove("inherited producer")
+
+    with procs.Child([sys.executable, str(PROGRAM), location, method]) as program:
+        program.succeed()
+
+    assert [record.value for record in topic.read()] == expected
+
+
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_a_kill_in_the_iterable_of_send_many_loses_no_input(store: Store, location: str, kind: str) -> None:
+    values = [b"a", b"b", b"c"]
+    store.topic("in").append_many(values)
+    output = store.topic("out")
+
+    with procs.python(STALLED_GENERATOR, location, kind) as program:
+        # The group has stored its progress at the end of the input.
+        program.wait_for("waiting")
+        program.kill()
+
+    assert [record.value for record in output.read()] == values
