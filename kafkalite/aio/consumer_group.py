@@ -113,7 +113,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._sync._sends.is_exit_clean = error is None
+        self._sync._sends.begin_exit(is_clean=error is None)
         with noted_on(error, f"leaving group {self.group_id!r}"):
             await self.close()
 

@@ -122,7 +122,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self._sync is not None:
-            self._sync._acquisitions.sends.is_exit_clean = error is None
+            self._sync._acquisitions.sends.begin_exit(is_clean=error is None)
         with noted_on(error, "leaving the share group"):
             await self.close()
 

@@ -217,9 +217,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        # The block's exception may be that of a failed send. So only after a clean exit may the last commit pass a
-        # failed send whose error the program has received.
-        self._sends.is_exit_clean = error is None
+        self._sends.begin_exit(is_clean=error is None)
         with noted_on(error, f"leaving group {self.group_id!r}"):
             self.close()
         # A `stop` that was meant for this block must not stop a later `run`.
@@ -307,7 +305,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
             # `on_revoked` may commit, which is then part of leaving. It may also call `close`, which must not run it
             # again.
-            self._sends.is_leaving = True
+            self._sends.begin_exit(is_clean=False)
             on_revoked, self._on_revoked = self._on_revoked, None
             try:
                 if self._offsets_in_doubt is None:

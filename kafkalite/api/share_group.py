@@ -115,9 +115,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        # The block's exception may be that of a failed send. So only after a clean exit may the last acknowledgements
-        # pass a failed send whose error the program has received.
-        self._acquisitions.sends.is_exit_clean = error is None
+        self._acquisitions.sends.begin_exit(is_clean=error is None)
         with noted_on(error, "leaving the share group"):
             self.close()
 

@@ -16,6 +16,7 @@ it, the member raises `DeliveryError` from then on, and its successor gets the i
 """
 
 import math
+import operator
 import threading
 import weakref
 from collections import OrderedDict
@@ -93,28 +94,22 @@ class UnstoredSends:
         with self.lock:
             self.last_number += 1
             self.numbers[send] = self.last_number
-            for reference in self.barriers:
-                barrier = reference()
-                if barrier is not None:
-                    barrier.add(send, self.last_number)
+            for barrier in self._open_barriers():
+                barrier.add(send, self.last_number)
 
     def remove(self, sends: Sequence[Send]) -> None:
         """Forget sends that are stored or empty. Repeating this is harmless."""
         with self.lock:
-            for reference in self.barriers:
-                barrier = reference()
-                if barrier is not None:
-                    barrier.remove(sends)
+            for barrier in self._open_barriers():
+                barrier.remove(sends)
             for send in sends:
                 self.numbers.pop(send, None)
 
     def fail(self, send: FailedSend) -> None:
         """Leave a failed send to the barriers that exist now. It does not concern members that join later."""
         with self.lock:
-            for reference in self.barriers:
-                barrier = reference()
-                if barrier is not None:
-                    barrier.mark_failed(send)
+            for barrier in self._open_barriers():
+                barrier.mark_failed(send)
             self.numbers.pop(send, None)
 
         if self.barriers:
@@ -124,10 +119,13 @@ class UnstoredSends:
 
     def alert_members(self) -> None:
         """Have the members with failed sends call `check` before their next record, even if they are waiting."""
-        for reference in self.barriers:
-            barrier = reference()
-            if barrier is not None and barrier.failed:
+        for barrier in self._open_barriers():
+            if barrier.failed:
                 barrier.alert()
+
+    def _open_barriers(self) -> "Iterator[SendBarrier]":
+        """Iterate over the barriers that were not garbage collected."""
+        return filter(None, map(operator.call, self.barriers))
 
 
 unstored_sends: Final = UnstoredSends()
@@ -145,10 +143,6 @@ class SendBarrier:
         """The failed sends that hold the member back, each with the end of its grace period."""
         self.needs_check = False
         """Whether a failed send has appeared or changed since the last `check`."""
-        self.is_exit_clean = False
-        """Whether the member's block has ended without an exception. A plain `close()` cannot tell."""
-        self.is_leaving = False
-        """Whether the member is leaving its group. The API sets this before the last `on_revoked` callback."""
         self.is_call_canceled: Callable[[], bool] = never
         """With asyncio: returns whether the task that made the running call has been canceled."""
 
@@ -159,13 +153,14 @@ class SendBarrier:
         self._wake: weakref.WeakMethod[Callable[[], None]] | None = None
         self._error: DeliveryError | None = None
         """The error for ignored failures, once it has been raised. It stays until the next `open`."""
+        self._is_exit_clean: bool | None = None
+        """None until `begin_exit`."""
 
     def open(self, wake: Callable[[], None] | None = None) -> None:
         """Start tracking sends. Any thread may call the bound method `wake`, to make the member call `check`."""
         if wake is not None:
             self._wake = weakref.WeakMethod(wake)
-        self.is_exit_clean = False
-        self.is_leaving = False
+        self._is_exit_clean = None
         self._error = None
         # A barrier that is reopened may still have the sends of an earlier membership.
         self._forget(list(self._sends))
@@ -175,6 +170,15 @@ class SendBarrier:
             for send, number in list(unstored_sends.numbers.items()):
                 if not send.is_abandoned():
                     self.add(send, number)
+
+    def begin_exit(self, *, is_clean: bool) -> None:
+        """Record that the member is leaving. Only the first call counts, because the end of a block calls `close()`.
+
+        The exit `is_clean` if the member's block has ended without an exception, which a plain `close()` cannot tell.
+        Otherwise even a failure whose error was taken holds the member back: it may be the reason for the exit.
+        """
+        if self._is_exit_clean is None:
+            self._is_exit_clean = is_clean
 
     def close(self) -> None:
         """Stop tracking sends. A limit stays in the member's file."""
@@ -265,13 +269,15 @@ class SendBarrier:
         handled_sends = [send for send in list(self.failed) if send.is_error_taken()]
         if self._error is None and self._is_program_continuing():
             self._forget(handled_sends)
-        self._raise_ignored_failures()
+
+        if self._error is None:
+            self._error = self._error_for_ignored_failures()
+        if self._error is not None:
+            raise DeliveryError(str(self._error), self._error.failures)
 
     def _is_program_continuing(self) -> bool:
         """Return False if the running call may be part of a shutdown that a failed send has caused."""
-        if self.is_leaving:
-            return self.is_exit_clean
-        return not self.is_call_canceled()
+        return self._is_exit_clean is not False and not self.is_call_canceled()
 
     def forget_failures_after(self, number: int) -> None:
         """Forget the failures of the sends after this one, because the work that made them has failed as a whole.
@@ -296,12 +302,6 @@ class SendBarrier:
         with unstored_sends.lock:
             self.remove(sends)
             self.failed = {send: grace_period for send, grace_period in self.failed.items() if send in self._sends}
-
-    def _raise_ignored_failures(self) -> None:
-        if self._error is None:
-            self._error = self._error_for_ignored_failures()
-        if self._error is not None:
-            raise DeliveryError(str(self._error), self._error.failures)
 
     def _error_for_ignored_failures(self) -> DeliveryError | None:
         """Return an error for the failed sends that the program has ignored, or None if there are none."""
@@ -336,8 +336,21 @@ class SendBarrier:
 
         Raises `DeliveryError` or `KafkaTimeoutError` if the commit must not be made.
         """
+        if failed_sends := self._wait_until_resolved():
+            raise DeliveryError(
+                f"the progress of {self._owner} was not stored, because it is stopping after a failed send to "
+                f"{failed_sends[0].destination}: restart the consumer, which then gets those records again"
+            )
+
+    def flush_before_leaving(self) -> None:
+        """Like `flush`, but raise nothing for a failure that the program knows. It still holds back the last commit."""
+        if self._error is None:
+            self._wait_until_resolved()
+
+    def _wait_until_resolved(self) -> list[Send]:
+        """Wait until the sends so far are stored or forgotten. If the program is stopping, return the failed ones."""
         if not self._sends:
-            return
+            return []
 
         sends = self._sends_up_to(math.inf)
         # `allowance` is the time that the enclosing public call has left. It is infinite if that has no timeout.
@@ -348,17 +361,14 @@ class SendBarrier:
         self._wait_for_outcomes(sends, deadline)
 
         # Another thread may still take the error of a failed send. Wait until `check` forgets the send, or raises.
-        self.check()
-        while failed_sends := [send for send in sends if send in self.failed]:
-            if not self._is_program_continuing():
-                raise DeliveryError(
-                    f"the progress of {self._owner} was not stored, because it is stopping after a failed send to "
-                    f"{failed_sends[0].destination}: restart the consumer, which then gets those records again"
-                )
+        while True:
+            self.check()
+            failed_sends = [send for send in sends if send in self.failed]
+            if not failed_sends or not self._is_program_continuing():
+                return failed_sends
             if deadline.passed():
                 raise self._timeout_error(failed_sends[0])
             clock.sleep(POLL_SECONDS)
-            self.check()
 
     def try_flush(self, timeout: float = AUTOMATIC_FLUSH_SECONDS, last_number: float = math.inf) -> bool:
         """Store the sends so far, or those up to a number, for an automatic commit. Return whether it may be made."""
@@ -375,22 +385,6 @@ class SendBarrier:
                 rarely.warning("an automatic commit is postponed: %s", error)
             return False
         return not any(send in self.failed for send in sends)
-
-    def flush_before_leaving(self) -> None:
-        """Store the sends so far, for the member's last commit.
-
-        Unless the exit is known to be clean, a failed send holds the member back even if the program has taken its
-        error, because that error may be the reason for the exit.
-        """
-        if self._error is not None:
-            # The program has received this error already.
-            return
-
-        if self.is_exit_clean:
-            self.flush()
-        else:
-            self._wait_for_outcomes(self._sends_up_to(math.inf), Deadline(FLUSH_SECONDS))
-            self._raise_ignored_failures()
 
     def holds_back(self, last_number: int) -> bool:
         """Return whether any send up to this number is unstored or has failed."""

@@ -166,6 +166,7 @@ class Acquisitions:
     def leave(self) -> None:
         """Write the acknowledgements, release the in-flight records, return the ready ones, and leave the group."""
         self._is_closed = True
+        self.sends.begin_exit(is_clean=False)
         self.member.wake()
         with self._lock:
             for acquired in self.in_flight.records.values():
