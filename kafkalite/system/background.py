@@ -71,6 +71,15 @@ def get_within(queue: "SimpleQueue[T]", seconds: float | None) -> T:
     return queue.get(timeout=seconds)
 
 
+def _run_task(task: Callable[[], object]) -> None:
+    try:
+        task()
+    except BaseException:  # noqa: BLE001  (the thread outlives whatever its tasks raise)
+        # Logging can fail too: without a free descriptor, `logging` cannot be imported.
+        with contextlib.suppress(Exception):
+            rarely.exception("a background task failed")
+
+
 class BackgroundThread:
     """Runs tasks in the order in which they are due.
 
@@ -90,6 +99,8 @@ class BackgroundThread:
         self._runner_lock = threading.Lock()
         """Held by the thread that runs tasks, until it exits."""
         self._runner_ident = 0
+        self._is_thread_refused = False
+        """Whether Python has refused to start the thread, as 3.12 does at exit. `finish` then runs the tasks."""
 
     def after(self, seconds: float, task: Callable[[], object]) -> None:
         """Run `task` once, `seconds` from now."""
@@ -126,6 +137,10 @@ class BackgroundThread:
             thread = threading.Thread(target=Context().run, args=(self._run,), name=self._name, daemon=True)
             self._thread = self._starting_thread = thread
             _interruptible(thread.start)
+        except RuntimeError as error:
+            if "interpreter shutdown" not in str(error):
+                raise
+            self._is_thread_refused = True
         finally:
             self._starting_thread = None
 
@@ -139,7 +154,22 @@ class BackgroundThread:
 
         completion = threading.Event()
         self.after(0, completion.set)
+        if self._is_thread_refused:
+            self._run_due_tasks()
         return _interruptible(lambda: completion.wait(timeout))
+
+    def _run_due_tasks(self) -> None:
+        """Run the tasks that are due in the calling thread, and leave the others for a later call."""
+        with self._runner_lock:
+            self._runner_ident = threading.get_ident()
+            now = clock.monotonic()
+            tasks = [self._submitted.get_nowait() for _ in range(self._submitted.qsize())]
+            for due_time, number, task in sorted(tasks):
+                if due_time <= now:
+                    _run_task(task)
+                else:
+                    self._submitted.put((due_time, number, task))
+            self._runner_ident = 0
 
     def _run(self, worker: greenlets.GreenletWorker | None = None) -> None:
         """Run tasks until the thread is idle. Under gevent, `worker` is the greenlet that makes this call."""
@@ -154,12 +184,7 @@ class BackgroundThread:
             self._runner_ident = threading.get_ident()
             while self._wait_for_task(heap, worker):
                 _, _, task = heapq.heappop(heap)
-                try:
-                    task()
-                except BaseException:  # noqa: BLE001  (the thread outlives whatever its tasks raise)
-                    # Logging can fail too: without a free descriptor, `logging` cannot be imported.
-                    with contextlib.suppress(Exception):
-                        rarely.exception("a background task failed")
+                _run_task(task)
                 # The task may hold the last reference to a producer, which must not stay alive during the next wait.
                 del task
             self._runner_ident = 0

@@ -28,6 +28,17 @@ with getattr(store, sys.argv[2])("g", store.topic("in")) as group, store.produce
     producer.send_many("out", values())
 """
 
+WITHOUT_NEW_THREADS = """
+import sys, threading, kafkalite
+
+def refuse(thread):
+    raise RuntimeError("can't create new thread at interpreter shutdown")
+
+producer = kafkalite.connect(sys.argv[1]).producer(linger_ms=3_600_000)
+producer.send("t", b"last").add_done_callback(lambda delivery: print(delivery.result().offset))
+threading.Thread.start = refuse
+"""
+
 
 @pytest.fixture(params=["file", "served"])
 def location(request: pytest.FixtureRequest, store: Store) -> Iterator[str]:
@@ -63,3 +74,14 @@ def test_a_kill_in_the_iterable_of_send_many_loses_no_input(store: Store, locati
         program.kill()
 
     assert [record.value for record in output.read()] == values
+
+
+def test_the_exit_needs_no_new_thread(store: Store, location: str) -> None:
+    """Python 3.12 starts none in a function of `atexit`."""
+    topic = store.topic("t")
+
+    with procs.python(WITHOUT_NEW_THREADS, location) as program:
+        printed_offsets = program.succeed()
+
+    assert [record.value for record in topic.read()] == [b"last"]
+    assert printed_offsets == ["0"]
