@@ -685,6 +685,8 @@ class RawColumns:
         """Yield the sizes of the records that have more than `max_bytes` bytes."""
         if self.size <= max_bytes:
             return
+        if not self.headers and _max_length(self.keys or ()) + _max_length(self.values) <= max_bytes:
+            return
         for _, key, value, headers in self.rows():
             size = record_size(key, value, headers)
             if size > max_bytes:
@@ -742,6 +744,10 @@ def _bytes_of(column: Sequence[bytes | None]) -> int:
     except TypeError:
         # The column has a null. That is rare, so the first attempt does not pay for filtering.
         return sum(map(len, filter(None, column)))
+
+
+def _max_length(column: Sequence[bytes | None]) -> int:
+    return max(map(len, filter(None, column)), default=0)
 
 
 def _column_of_length(column: Iterable[Any], count: int, name: str) -> list[Any]:

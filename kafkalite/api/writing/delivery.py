@@ -583,12 +583,13 @@ class PendingGroup:
             return
 
         own_tokens.append(token)
-        if batch.is_done:
+        if batch.is_done and batch.error is None:
             # Another thread may have released the batch before it saw this token.
-            self._release_if_stored(batch, own_tokens)
+            self._track(batch, own_tokens)
 
     @lifecycle.call
     def _track(self, batch: PendingBatch, own_tokens: list[object]) -> None:
+        """Keep a batch until it is stored."""
         self._queue = batch.queue
         self._unstored[batch] = own_tokens
         batch.when_done(partial(self._on_batch_done, batch, own_tokens))
@@ -598,7 +599,6 @@ class PendingGroup:
             self.failed_bytes += batch.size
         self._release_if_stored(batch, own_tokens)
 
-    @lifecycle.call
     def _release_if_stored(self, batch: PendingBatch, own_tokens: list[object]) -> None:
         """Replace a batch that is done with its offsets, unless it has failed. Repeating this is harmless."""
         if batch.error is not None:
@@ -657,7 +657,7 @@ class PendingGroup:
         """Return the offsets from the first record to the last, by partition."""
         # A batch is done just before the committing thread releases it.
         for batch, own_tokens in self._unstored.copy().items():
-            self._release_if_stored(batch, own_tokens)
+            self._track(batch, own_tokens)
 
         ranges = OffsetRanges(self._ranges)
         ranges.schedule_ids = self.schedule_ids

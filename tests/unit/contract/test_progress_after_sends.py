@@ -15,7 +15,7 @@ import pytest
 from kafkalite import GroupMetadata, Store, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common import unstored_sends
-from kafkalite.errors import DeliveryError, KafkaTimeoutError, StoreBusyError, UnknownTopicError
+from kafkalite.errors import DeliveryError, KafkaTimeoutError, SerializationError, StoreBusyError, UnknownTopicError
 from tests.kit.manual_clock import ManualClock
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
@@ -174,6 +174,48 @@ def test_a_stuck_producer_times_out_a_commit(stage: Stage, monkeypatch: pytest.M
 
         assert stage.stored() == [0, 1, 2]
         assert stage.committed() == 3
+
+
+# The iterable of `send_many`
+
+
+@with_share_groups
+@both_kinds
+@blocking_only("the iterable reads from the group")
+class TestSendMany:
+    def test_a_commit_in_the_iterable_stores_its_earlier_items(self, stage: Stage, kind: str) -> None:
+        def values() -> Iterator[int]:
+            for record in group.records(until="end"):
+                yield record.value
+                if kind == "share_group":
+                    group.accept(record)
+                group.commit()
+                assert stage.stored() == INPUT[: record.value + 1]
+
+        with stage.member(kind) as group:
+            delivery = stage.producer.send_many(stage.output, values())
+
+        assert delivery.result() == {0: range(len(INPUT))}
+
+    def test_another_thread_commits_while_the_iterable_waits(self, stage: Stage, kind: str) -> None:
+        def values() -> Iterator[int]:
+            for record in group.records(max_records=3):
+                yield record.value
+            other_thread.submit(group.commit).result()
+            assert stage.stored() == [0, 1, 2]
+
+        with stage.member(kind) as group, ThreadPoolExecutor(1) as other_thread:
+            stage.producer.send_many(stage.output, values())
+
+    @pytest.mark.parametrize("error", [LookupError, SerializationError])
+    def test_an_error_loses_no_input(self, stage: Stage, kind: str, error: type[Exception]) -> None:
+        outputs = [0, 1, 2] if error is LookupError else [0, 1, 2, "no int", 4, 5]
+
+        with pytest.raises(error), stage.member(kind) as group:
+            stage.producer.send_many(stage.output, (outputs[record.value] for record in group.records(until="end")))
+
+        assert stage.stored() == [0, 1, 2]
+        assert stage.input_after_restart(kind) == [3, 4, 5]
 
 
 # Commits in the background
