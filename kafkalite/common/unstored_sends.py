@@ -347,7 +347,7 @@ class SendBarrier:
         if self._error is None:
             self._wait_until_resolved()
 
-    def _wait_until_resolved(self) -> list[Send]:
+    def _wait_until_resolved(self) -> Sequence[Send]:
         """Wait until the sends so far are stored or forgotten. If the program is stopping, return the failed ones."""
         if not self._sends:
             return []
