@@ -219,7 +219,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Canceling the task does not withdraw the records.
 
         Args:
-            values: The records' values.
+            values: The records' values. A generator that makes a group confirm records raises
+                `TransactionStateError`, because their output is not stored yet: use `Producer.send_many` for that.
             keys: One key per value.
             partition: The partition for all records. By default, each record's key determines it.
             timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.

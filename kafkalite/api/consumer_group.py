@@ -789,6 +789,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._refuse_transaction("commit()")
             advice = "pass the group to store.transaction(group), which then commits its offsets"
             enclosing.refuse_write(self._backend, "group.commit()", advice)
+            enclosing.refuse_progress_in_iterable(self.group_id)
             self._rewind(DEFAULT_TIMEOUT)
             self._sends.flush()
 

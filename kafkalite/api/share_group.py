@@ -406,6 +406,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
         enclosing.refuse_write(self._backend, "group.accept()")
+        enclosing.refuse_progress_in_iterable(self.group_id)
         self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.ACCEPT)
 
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:

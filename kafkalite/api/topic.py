@@ -40,6 +40,7 @@ from kafkalite.api.positions import (
     tail_offsets,
     timestamp_of,
 )
+from kafkalite.api.writing import bulk
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, Fetched, KeyRange, Range, Reader, Source
@@ -396,7 +397,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
         Args:
-            values: The records' values.
+            values: The records' values. A generator that makes a group confirm records raises
+                `TransactionStateError`, because their output is not stored yet: use `Producer.send_many` for that.
             keys: One key per value.
             partition: The partition for all records. By default, each record's key determines it.
             timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
@@ -448,6 +450,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         deliver_at: datetime | None,
     ) -> Commit:
         """Validate the arguments of `append_many`, and return its commit."""
+        if bulk.has_lazy_column((values, keys, headers, timestamps_ms)):
+            with enclosing.reading_iterables(self._backend):
+                values, keys, headers, timestamps_ms = bulk.read_all(values, (keys, headers, timestamps_ms))
         if expected_key_offset is not None and keys is not None:
             keys = list(keys)  # The keys are read twice: for the batches, and for the expectation.
         state = self._state

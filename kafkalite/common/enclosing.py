@@ -80,14 +80,39 @@ class Scope:
             _scopes.set(_active_scopes())
 
 
+class _IterableScope(Scope):
+    """The code of a lazy iterable that `append_many` is reading. It has no transaction, and restricts only groups."""
+
+    __slots__ = ("is_reading",)
+
+    def __init__(self, backend: Backend) -> None:
+        super().__init__(backend)
+        self.is_reading = True
+
+    def is_active(self) -> bool:
+        return self.is_reading and self._forks == lifecycle.forks
+
+
+@contextmanager
+def reading_iterables(backend: Backend) -> Iterator[None]:
+    """Refuse the progress of all groups in a block whose items are stored together afterward, or not at all."""
+    scope = _IterableScope(backend)
+    try:
+        scope.enter()
+        yield
+    finally:
+        scope.is_reading = False
+        scope.end()
+
+
 def _active_scopes() -> tuple[Scope, ...]:
-    return tuple(filter(Scope.is_active, _scopes.get()))
+    return tuple(scope for scope in _scopes.get() if scope.is_active())
 
 
 def scope_of(backend: Backend) -> Scope | None:
     """Return the scope of the transaction on this store that encloses the caller, if there is one."""
     for scope in _scopes.get():
-        if scope.is_active() and is_same_store(scope.backend, backend):
+        if scope.transaction is not None and scope.is_active() and is_same_store(scope.backend, backend):
             return scope
     return None
 
@@ -115,8 +140,9 @@ def suspended(backend: Backend | None = None) -> Iterator[None]:
         _scopes.set(tuple(other_scopes))
         yield
     finally:
-        for scope in filter(Scope.is_active, suspended_scopes):
-            scope.enter()
+        for scope in suspended_scopes:
+            if scope.is_active():
+                scope.enter()
 
 
 def refuse_write(backend: Backend, call: str, advice: str = AFTER_THE_TRANSACTION) -> None:
@@ -128,8 +154,20 @@ def refuse_write(backend: Backend, call: str, advice: str = AFTER_THE_TRANSACTIO
         )
 
 
+def refuse_progress_in_iterable(group_id: str) -> None:
+    """Raise `TransactionStateError` if `append_many` is reading the calling iterable."""
+    for scope in _scopes.get():
+        if isinstance(scope, _IterableScope) and scope.is_active():
+            raise TransactionStateError(
+                f"group {group_id!r} cannot confirm records inside the iterable of append_many(), which stores nothing "
+                "before its end, so a failure would lose them: use producer.send_many(), or call append_many() for "
+                "each batch of group.poll()"
+            )
+
+
 def refuse_delivery(backend: Backend, group_id: str) -> None:
     """Like `refuse_write`, for a request to a group that confirms its records by itself."""
+    refuse_progress_in_iterable(group_id)
     if scope_of(backend) is not None:
         raise TransactionStateError(
             f"group {group_id!r} confirms its records by itself, so it delivers none inside a transaction, whose abort "

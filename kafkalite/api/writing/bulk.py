@@ -95,6 +95,14 @@ def read_chunks(columns: Sequence[Column], serde: BatchSerde[Any], max_records: 
         first_index += len(raw_values)
 
 
+def read_all(values: Iterable[Any], other_columns: Sequence[Column]) -> list[Any]:
+    """Return the values and the other columns as lists, for `append_many`. Their lengths remain to be compared."""
+    values = list(checked_column(values))
+    # One extra entry is enough to show that a column is too long, even if it is endless.
+    other_lists = [_next_entries(_iterate(column), len(values) + 1) for column in other_columns]
+    return [values, *other_lists]
+
+
 def _iterate(column: Column) -> Iterator[Any] | None:
     if column is None:
         return None

@@ -15,7 +15,14 @@ import pytest
 from kafkalite import GroupMetadata, Store, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.common import unstored_sends
-from kafkalite.errors import DeliveryError, KafkaTimeoutError, SerializationError, StoreBusyError, UnknownTopicError
+from kafkalite.errors import (
+    DeliveryError,
+    KafkaTimeoutError,
+    SerializationError,
+    StoreBusyError,
+    TransactionStateError,
+    UnknownTopicError,
+)
 from tests.kit.manual_clock import ManualClock
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
@@ -216,6 +223,51 @@ class TestSendMany:
 
         assert stage.stored() == [0, 1, 2]
         assert stage.input_after_restart(kind) == [3, 4, 5]
+
+
+@with_share_groups
+@both_kinds
+@blocking_only("the iterable reads from the group")
+class TestAtomicWrites:
+    @pytest.mark.parametrize("has_begun", [False, True])
+    def test_append_many_gets_no_records_from_a_group(self, stage: Stage, kind: str, has_begun: bool) -> None:
+        with stage.member(kind) as group:
+            records = group.records(until="end")
+            if has_begun:
+                next(records)
+            with pytest.raises(TransactionStateError):
+                stage.output.append_many(record.value for record in records)
+
+        assert stage.stored() == []
+        assert stage.input_after_restart(kind) == INPUT
+
+    def test_a_transaction_gets_no_records_from_a_group(self, stage: Stage, kind: str) -> None:
+        with stage.member(kind) as group, pytest.raises(TransactionStateError), stage.store.transaction() as tx:
+            tx.send_many(stage.source, (record.value for record in group.records(until="end")))
+
+        assert stage.input_after_restart(kind) == INPUT
+
+    def test_the_iterable_of_append_many_cannot_commit(self, stage: Stage, kind: str) -> None:
+        def values(records: list[Any]) -> Iterator[int]:
+            for record in records:
+                yield record.value
+                if kind == "share_group":
+                    group.accept(record)
+                group.commit()
+
+        with stage.member(kind) as group, pytest.raises(TransactionStateError):
+            stage.output.append_many(values(group.poll(timeout=60)))
+
+        assert stage.input_after_restart(kind) == INPUT
+
+    def test_the_iterable_of_append_many_may_write_and_read_a_polled_batch(self, stage: Stage, kind: str) -> None:
+        log = stage.output_store.topic("log")
+
+        with stage.member(kind) as group:
+            while len(stage.stored()) < len(INPUT):
+                stage.output.append_many(log.append(b"").offset for _ in group.poll(timeout=60, max_records=2))
+
+        assert stage.stored() == INPUT
 
 
 # Commits in the background
