@@ -125,7 +125,7 @@ def test_producer_refuses_sends_during_a_transaction_and_flushes_earlier_ones(st
     topic = store.topic("t")
     with store.producer(linger_ms=3_600_000) as producer:
         producer.send(topic, b"before")
-        with producer.transaction() as tx:
+        with producer.transaction() as tx, store.autocommit():
             tx.send(topic, b"within")
             with pytest.raises(TransactionStateError, match="send through it"):
                 producer.send(topic, b"x")
@@ -509,7 +509,7 @@ def test_abort_after_a_seek_rewinds_to_the_seek_offset(store: Store, source: Any
 
 
 def test_a_group_can_be_in_one_transaction_at_a_time(store: Store, source: Any) -> None:
-    with store.consumer_group("g", source, **MANUAL) as group, store.transaction(group):
+    with store.consumer_group("g", source, **MANUAL) as group, store.transaction(group), store.autocommit():
         with pytest.raises(TransactionStateError, match="already in a transaction"), store.transaction(group):
             pass
 

@@ -316,7 +316,7 @@ def test_invalid_ids_are_refused(store: Store, jobs: Topic[str, str]) -> None:
 
 @only(*CLUSTERS)
 def test_kafka_refuses_delays(store: Store, jobs: Topic[str, str]) -> None:
-    with store.producer() as producer, store.transaction() as transaction:
+    with store.producer() as producer, store.transaction() as transaction, store.autocommit():
         for send in (jobs.append, jobs.append_many):
             with pytest.raises(UnsupportedError, match="delay="):
                 send("a", delay=60)

@@ -210,7 +210,7 @@ def test_a_precondition_is_checked_without_records(store: kafkalite.Store) -> No
         transaction.send_many(account, [], partition=1, expected_end_offset=1)
         transaction.send(payouts, b"refused")
 
-    with store.transaction() as transaction:
+    with store.transaction() as transaction, store.autocommit():
         transaction.send(account, b"thawed", partition=1)
         transaction.send_many(account, [b"a", b"b"], partition=1)
         transaction.send(account, b"later", partition=1, delay=3600)
@@ -229,7 +229,7 @@ def test_a_precondition_is_checked_without_records(store: kafkalite.Store) -> No
 def test_kafka_refuses_a_precondition_without_records(store: kafkalite.Store) -> None:
     topic = store.topic("t")
 
-    with store.transaction() as transaction:
+    with store.transaction() as transaction, store.autocommit():
         for send in (topic.append_many, partial(transaction.send_many, topic)):
             with pytest.raises(UnsupportedError):
                 send([], expected_end_offset=0)

@@ -70,7 +70,8 @@ def test_a_conflict_of_the_transaction_itself_is_raised(store: Store, totals: To
         with tx:
             tx.get(totals, "own")
             write_at_commit(tx, lambda late: increment(late, totals))
-            totals.append(7, key="own")
+            with store.autocommit():
+                totals.append(7, key="own")
 
     with pytest.raises(OffsetConflictError):
         commit()

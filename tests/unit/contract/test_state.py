@@ -241,7 +241,7 @@ def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str) -> N
 
         # The transaction has read the key in its old partition. A second attempt uses the new one.
         table = table_of(store, "read", partitions=1)
-        with pytest.raises(OffsetConflictError, match="have changed since"), store.transaction() as transaction:  # noqa: PT012
+        with pytest.raises(OffsetConflictError, match="have changed since"), store.transaction() as transaction, store.autocommit():  # noqa: PT012
             increment(transaction, table, "a")
             grow("read")
         with store.transaction() as transaction:
@@ -250,7 +250,7 @@ def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str) -> N
 
         # The transaction has sent the key to its old partition, and then reads it.
         table = table_of(store, "sent", partitions=1)
-        with pytest.raises(OffsetConflictError, match="partitions"), store.transaction() as transaction:  # noqa: PT012
+        with pytest.raises(OffsetConflictError, match="partitions"), store.transaction() as transaction, store.autocommit():  # noqa: PT012
             transaction.send(table, 5, key="a")
             grow("sent")
             transaction.get(table, "a")
@@ -258,7 +258,7 @@ def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str) -> N
 
         # The transaction has used no key before the change, so there is no conflict.
         table = table_of(store, "unused", partitions=1)
-        with store.transaction() as transaction:
+        with store.transaction() as transaction, store.autocommit():
             transaction.send_many(table, [])
             grow("unused")
             increment(transaction, table, "a")
@@ -311,7 +311,7 @@ def test_a_read_that_can_no_longer_be_confirmed_fails_the_commit(store: kafkalit
     for error, change in changes.items():
         table = table_of(store, error.__name__)
         table.append(1, key="a")
-        with pytest.raises(error), store.transaction() as transaction:  # noqa: PT012
+        with pytest.raises(error), store.transaction() as transaction, store.autocommit():  # noqa: PT012
             transaction.get(table, "a")
             transaction.send(audit, b"")
             change(table)

@@ -32,7 +32,7 @@ def test_an_event_and_its_task_commit_together(app: Tasks, kafkalite_store: kafk
     # Each transaction enqueues the same unique task twice. That of order 0 is aborted, and that of order 1 commits.
     results_by_order = {}
     for order in range(2):
-        with contextlib.suppress(ZeroDivisionError), app.store.transaction() as tx:
+        with contextlib.suppress(ZeroDivisionError), app.store.transaction() as tx, app.store.autocommit():
             tx.send(orders, order)
             results_by_order[order] = [charge.using(transaction=tx, unique="a").enqueue(order) for _ in range(2)]
             assert app.run_due() == 0

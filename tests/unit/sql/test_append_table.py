@@ -193,7 +193,7 @@ def test_a_result_is_a_table(store: kafkalite.Store) -> None:
 )
 def test_a_table_is_not_a_list_of_records(store: kafkalite.Store, given: Any) -> None:
     topic = store.topic("t", key=str, value=kafkalite.JSON)
-    with store.producer() as producer, store.transaction() as transaction:
+    with store.producer() as producer, store.transaction() as transaction, store.autocommit():
         for send in (topic.append_many, partial(producer.send_many, topic), partial(transaction.send_many, topic)):
             with pytest.raises(ConfigError, match="append_table"):
                 send(given)
