@@ -383,7 +383,7 @@ class Transaction(metaclass=AnswersHabits):
                 self._on_end()
                 raise
             self._phase = TransactionPhase.OPEN
-            self._scope.transaction = self
+            self._scope.begin(self)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
         if self._batches.forks != lifecycle.forks:

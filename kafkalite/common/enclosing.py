@@ -47,7 +47,10 @@ class Backend(Protocol):
 
 
 class Scope:
-    """The code that one transaction encloses: the contexts that have entered this object, and their copies."""
+    """The code that one transaction encloses: the contexts that have entered this object, and their copies.
+
+    `append_many` is atomic too. The scope of its iterables has no transaction, and restricts only groups.
+    """
 
     __slots__ = ("_forks", "async_transaction", "backend", "transaction")
 
@@ -57,11 +60,17 @@ class Scope:
         """The blocking `Transaction`. None until it begins, and once the scope has ended."""
         self.async_transaction: Any = None
         """The `aio.Transaction` that wraps it, if there is one."""
+        self._forks: int | None = None
+        """Identifies the process in which the scope has begun. None before that, and once it has ended."""
+
+    def begin(self, transaction: object) -> None:
+        """Become active. The scope still encloses no code until a context enters it."""
+        self.transaction = transaction
         self._forks = lifecycle.forks
 
     def is_active(self) -> bool:
         """Return whether the scope has begun and not ended. A forked child is outside its parent's scopes."""
-        return self.transaction is not None and self._forks == lifecycle.forks
+        return self._forks == lifecycle.forks
 
     def enter(self) -> None:
         """Enclose the current context."""
@@ -74,39 +83,27 @@ class Scope:
 
     def end(self) -> None:
         """Enclose nothing from now on, in any context. Repeating this is harmless."""
+        self._forks = None
         self.transaction = None
         self.async_transaction = None
         if _scopes.get():
             _scopes.set(_active_scopes())
 
 
-class _IterableScope(Scope):
-    """The code of a lazy iterable that `append_many` is reading. It has no transaction, and restricts only groups."""
-
-    __slots__ = ("is_reading",)
-
-    def __init__(self, backend: Backend) -> None:
-        super().__init__(backend)
-        self.is_reading = True
-
-    def is_active(self) -> bool:
-        return self.is_reading and self._forks == lifecycle.forks
-
-
 @contextmanager
 def reading_iterables(backend: Backend) -> Iterator[None]:
     """Refuse the progress of all groups in a block whose items are stored together afterward, or not at all."""
-    scope = _IterableScope(backend)
+    scope = Scope(backend)
     try:
+        scope.begin(None)
         scope.enter()
         yield
     finally:
-        scope.is_reading = False
         scope.end()
 
 
 def _active_scopes() -> tuple[Scope, ...]:
-    return tuple(scope for scope in _scopes.get() if scope.is_active())
+    return tuple(filter(Scope.is_active, _scopes.get()))
 
 
 def scope_of(backend: Backend) -> Scope | None:
@@ -157,7 +154,7 @@ def refuse_write(backend: Backend, call: str, advice: str = AFTER_THE_TRANSACTIO
 def refuse_progress_in_iterable(group_id: str) -> None:
     """Raise `TransactionStateError` if `append_many` is reading the calling iterable."""
     for scope in _scopes.get():
-        if isinstance(scope, _IterableScope) and scope.is_active():
+        if scope.transaction is None and scope.is_active():
             raise TransactionStateError(
                 f"group {group_id!r} cannot confirm records inside the iterable of append_many(), which stores nothing "
                 "before its end, so a failure would lose them: use producer.send_many(), or call append_many() for "
