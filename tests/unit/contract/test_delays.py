@@ -307,9 +307,8 @@ def test_invalid_ids_are_refused(store: Store, jobs: Topic[str, str]) -> None:
 
     with store.transaction() as transaction:
         for case in cases:
-            with pytest.raises(ConfigError, match="schedule_id="):
-                with store.autocommit():
-                    jobs.cancel(case)
+            with pytest.raises(ConfigError, match="schedule_id="), store.autocommit():
+                jobs.cancel(case)
             with pytest.raises(ConfigError, match="schedule_id="):
                 transaction.cancel(jobs, case)
 

@@ -241,11 +241,11 @@ def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str) -> N
 
         # The transaction has read the key in its old partition. A second attempt uses the new one.
         table = table_of(store, "read", partitions=1)
-        with (
+        with (  # noqa: PT012
             pytest.raises(OffsetConflictError, match="have changed since"),
             store.transaction() as transaction,
             store.autocommit(),
-        ):  # noqa: PT012
+        ):
             increment(transaction, table, "a")
             grow("read")
         with store.transaction() as transaction:
@@ -254,11 +254,11 @@ def test_new_partitions_are_a_conflict(store: kafkalite.Store, target: str) -> N
 
         # The transaction has sent the key to its old partition, and then reads it.
         table = table_of(store, "sent", partitions=1)
-        with (
+        with (  # noqa: PT012
             pytest.raises(OffsetConflictError, match="partitions"),
             store.transaction() as transaction,
             store.autocommit(),
-        ):  # noqa: PT012
+        ):
             transaction.send(table, 5, key="a")
             grow("sent")
             transaction.get(table, "a")
