@@ -4,8 +4,8 @@ It wraps the blocking producer, which handles batching, partitioning and retries
 record to an open batch. At the end of the iteration, a thread *seals* the open batches, so that they accept no more
 records, and commits until none remain. With `linger_ms`, the thread starts after that delay, or when a batch is full.
 
-Adding a record may have to look up its topic. On a local store, that happens in the event loop as soon as the index is
-free. On a `kafka://` connection, records are added in the store's *lookup thread*.
+A send takes effect when it is called, and awaiting it only waits for the outcome. On a local store, its record usually
+joins a batch at once. If that would block the loop or overtake another record, it waits in `aio.backlog` instead.
 
 The blocking producer returns a `Delivery` for each send. Its `_pending` is the batch, or for `send_many` all batches,
 and its `_token` identifies a single record there.
@@ -17,47 +17,42 @@ records. A failed send holds them back until the program has received its error 
 import asyncio
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite import interrupts
+from kafkalite.aio.backlog import Backlog, BufferFull, Call, Stream
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
-from kafkalite.aio.task_sends import WaitingSend, take_errors_once_handled
+from kafkalite.aio.serializing import chunk_reader, raw_handle, serialize_record
+from kafkalite.aio.task_sends import OptionalWait, Waiters, let_errors_propagate, starts_when_called
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
-from kafkalite.api.writing.delivery import Delivery, PendingBatch
+from kafkalite.api.writing.delays import FixedDueTime, due_time
+from kafkalite.api.writing.delivery import Delivery, Failure, PendingBatch
 from kafkalite.common import calls
-from kafkalite.errors import ClosedError, KafkaTimeoutError, SerializationError, noted_on
+from kafkalite.config import MIB
+from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
 from kafkalite.habits import AnswersHabits
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
-from kafkalite.noop import do_nothing
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.loop.threads import call_in_loop
+from kafkalite.system.loop.threads import call_in_loop, in_this_context
 
 K = TypeVar("K")
 V = TypeVar("V")
-T = TypeVar("T")
 
 STREAM_RECORDS: Final = 1_000
-"""Records that `send_many` encodes before other tasks get their turn."""
-MEMORY_POLL_SECONDS: Final = 1.0
-"""How often a task that waits for memory checks again, even if nothing woke it."""
-
-_Waiter = tuple[object, "asyncio.Future[RecordMetadata]"]
-"""A task that waits for a record: the token that identifies the record in its batch, and the future that it awaits."""
-
-
-class _BufferFull(Exception):  # noqa: N818  (a signal, not an error)
-    """Raised where the blocking producer would wait because `buffer_memory` is full, so that the task waits instead."""
+"""Records that `send_many` serializes before other tasks get their turn."""
+STREAM_BYTES: Final = MIB
+"""The same limit in bytes."""
 
 
 class _CommitScheduler:
@@ -75,9 +70,14 @@ class _CommitScheduler:
         self._linger_seconds: float = settings["linger_ms"] / 1000
 
         hooks = sync.CommitHooks(
-            on_open=self._commit_later, on_full=self.commit_soon, wait_for_memory=self._check_memory
+            on_open=self._commit_later,
+            on_full=self.commit_soon,
+            wait_for_memory=self._check_memory,
+            drain_backlog=self._drain_backlog,
+            unreported_refusals=self._unreported_refusals,
         )
         self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, hooks)
+        self.backlog = Backlog(self.producer, self.commit_soon, context.can_read_now)
 
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -97,11 +97,13 @@ class _CommitScheduler:
     # Hooks of the blocking producer
 
     def _commit_later(self) -> None:
-        """Schedule the commit of a newly opened batch. Called in the loop, or for a connection in the lookup thread."""
-        if self._context.is_remote and self._loop is not None:
-            call_in_loop(self._loop, self._start_linger_timer)
-        else:
+        """Schedule the commit of a newly opened batch. Called in the loop, or in the backlog's thread."""
+        if self._loop is None or not self._loop.is_running():
+            self.producer._linger_from_now()
+        elif self._loop is asyncio._get_running_loop():
             self._start_linger_timer()
+        else:
+            call_in_loop(self._loop, self._start_linger_timer)
 
     def _start_linger_timer(self) -> None:
         """Have the loop request a commit after `linger_ms`, unless it will already do so for an earlier batch."""
@@ -116,9 +118,15 @@ class _CommitScheduler:
             loop.call_soon(self._on_linger_expired)
 
     def _check_memory(self) -> None:
-        """Raise `_BufferFull` in place of the blocking producer's wait for room in `buffer_memory`."""
+        """Raise `BufferFull` in place of the blocking producer's wait for room in `buffer_memory`."""
         if not self.producer._has_memory():
-            raise _BufferFull
+            raise BufferFull
+
+    def _drain_backlog(self, deadline: Deadline) -> None:
+        self.backlog.drain(deadline)
+
+    def _unreported_refusals(self) -> list[Failure]:
+        return self.backlog.unreported_refusals()
 
     # Committing
 
@@ -143,8 +151,8 @@ class _CommitScheduler:
 
         try:
             self._context.threads.start(self._commit_while_requested)
-        except ClosedError:
-            # The store is being closed, which commits the remaining batches.
+        except (ClosedError, RuntimeError):
+            # The store is being closed or the interpreter is exiting, which commits the remaining batches.
             self._is_committing = False
 
     def _commit_while_requested(self) -> None:
@@ -174,8 +182,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
     The tasks of one event loop at a time may share it.
 
-    No group of this process stores its progress before the earlier sends are stored, unless `acks` is 0. Await the send
-    before you request the group's next record: one in a task that has not started is not known yet.
+    No group of this process stores its progress before the earlier sends are stored, unless `acks` is 0. A send counts
+    from its call, whether or not it is awaited.
 
     Methods raise `ClosedError` once the producer is closed.
 
@@ -191,30 +199,22 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         self._scheduler = _CommitScheduler(context, settings, self._on_commit)
         self._sync = self._scheduler.producer
+        self._backlog = self._scheduler.backlog
         self.settings: Mapping[str, Any] = self._sync.settings
+        self._own_loop()
         lifecycle.reset_in_child(self._reset)
 
     def _reset(self) -> None:
-        """Reset to no waiting tasks: initially, in a new event loop, and in a forked child."""
+        """Reset to no loop and no waiting tasks: initially, and in a forked child."""
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._record_waiters: dict[PendingBatch, list[_Waiter]] = {}
-        """The tasks that wait in `send`, by their record's batch."""
-        self._memory_waiters: set[asyncio.Future[None]] = set()
-        """The tasks that wait for room in `buffer_memory`."""
-        self._delivery_waiters: dict[asyncio.Future[None], Delivery[Any]] = {}
-        """The tasks that wait in `send_many`, each with the delivery that it waits for."""
-
-        self._lookup_lock = asyncio.Lock()
-        """Keeps the tasks that wait for a local store's index in order, because asyncio's locks are fair."""
-        self._waiting_lookups = 0
-        """The number of tasks that hold `_lookup_lock` or wait for it."""
+        self._waiters: Waiters | None = None
 
     def __repr__(self) -> str:
         state = ", closed" if self._is_closing else ""
         return f"<aio.Producer of {self._context.backend.location!r}{state}>"
 
     async def __aenter__(self) -> Self:
-        self._checked_loop()
+        self._check_open()
         if self.settings["transactional_id"] is not None:
             # Claiming the id fences the earlier producers that have it, and may wait for their commits.
             await self._context.threads.call(self._sync._claim)
@@ -224,30 +224,37 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         with noted_on(error, "closing the producer"):
             await self.close()
 
-    def _checked_loop(self) -> asyncio.AbstractEventLoop:
-        """Return the running loop, and bind the producer to it. Raises `ClosedError` unless the producer is open."""
+    def _check_open(self) -> None:
         if self._is_closing:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
         self._context.check_open()
 
-        loop = asyncio.get_running_loop()
-        if self._loop is not loop:
-            self._reset()
-            self._loop = loop
-            self._scheduler.switch_loop(loop)
+    def _own_loop(self) -> asyncio.AbstractEventLoop | None:
+        """Bind the producer to the running loop, and return that. Return None in any thread but the producer's."""
+        lifecycle.notice_fork()
+        loop = asyncio._get_running_loop()
+        if loop is None or loop is self._loop:
+            return loop
+        if self._loop is not None and self._loop.is_running():
+            return None
+
+        self._loop = loop
+        self._waiters = Waiters(loop)
+        self._scheduler.switch_loop(loop)
         return loop
 
     # Sending
 
     @overload
-    async def send(
+    def send(
         self, topic: Topic[K, V], value: V, *, key: K | None = None, **options: Unpack[SendOptions]
-    ) -> RecordMetadata: ...
+    ) -> Coroutine[Any, Any, RecordMetadata]: ...
     @overload
-    async def send(
+    def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[SendOptions]
-    ) -> RecordMetadata: ...
-    async def send(
+    ) -> Coroutine[Any, Any, RecordMetadata]: ...
+    @starts_when_called
+    def send(
         self,
         topic: Any,
         value: Any,
@@ -258,11 +265,14 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         headers: Headers = (),
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> RecordMetadata:
-        """Send a record and wait until it is committed.
+    ) -> Coroutine[Any, Any, RecordMetadata]:
+        """Send a record. Await the result to wait until it is committed.
 
-        Records sent in the same event loop iteration share a commit. Canceling the task while it waits for the commit
-        does not withdraw the record.
+        The call itself serializes the record, fixes its order, and holds back this process's groups. Awaiting raises
+        all errors. One that nothing receives stops the groups, and `close` raises it. Canceling does not withdraw the
+        record.
+
+        Records sent in the same event loop iteration share a commit. Beyond `buffer_memory`, they wait in order.
 
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
@@ -293,135 +303,70 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
-        loop = self._checked_loop()
-        handle = handle_of(topic)
-
-        def add() -> Delivery[RecordMetadata]:
-            return self._sync.send(
-                handle,
-                value,
-                key=key,
-                partition=partition,
-                timestamp_ms=timestamp_ms,
-                headers=headers,
-                delay=delay,
-                deliver_at=deliver_at,
-            )
-
-        # In the common case, the record joins its batch before the task is suspended.
+        loop = self._own_loop()
         try:
-            if self._can_add_now():
-                return await self._wait_for_record(add(), loop)
-        except _BufferFull:
-            pass
+            self._check_open()
+            handle = handle_of(topic)
+            if loop is not None and not self._backlog.places and self._context.can_read_now():
+                try:
+                    delivery = self._sync.send(
+                        handle,
+                        value,
+                        key=key,
+                        partition=partition,
+                        timestamp_ms=timestamp_ms,
+                        headers=headers,
+                        delay=delay,
+                        deliver_at=deliver_at,
+                    )
+                    return OptionalWait(self._wait_for_record, delivery)
+                except BufferFull:
+                    pass
+            record = serialize_record(handle, {"value": value, "key": key, "headers": headers})
+        except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
+            interrupts.reraise()
+            return self._refuse(error, topic, key, value)
 
-        # The record is in no batch yet, so `WaitingSend` must keep groups from storing their progress before it.
-        with WaitingSend(self._sync, handle):
-            delivery = await self._add_when_possible(add)
-            return await self._wait_for_record(delivery, loop)
+        add = partial(
+            self._sync.send,
+            raw_handle(handle),
+            partition=partition,
+            timestamp_ms=timestamp_ms,
+            delay=delay,
+            deliver_at=deliver_at,
+            **record,
+        )
+        call = self._backlog.add_record(topic, record["key"], record["value"], in_this_context(add))
+        return OptionalWait(self._wait_for_call, call)
 
-    async def _wait_for_record(
-        self, delivery: Delivery[RecordMetadata], loop: asyncio.AbstractEventLoop
-    ) -> RecordMetadata:
-        """Wait for the commit of one record, and return its metadata or raise its error."""
-        batch = delivery._pending
-        assert isinstance(batch, PendingBatch)
-        if batch.is_done and batch.error is None:  # With `acks=0`, there is no outcome to wait for.
-            return delivery.result()
-
-        future: asyncio.Future[RecordMetadata] = loop.create_future()
-        waiters = self._record_waiters.get(batch)
-        if waiters is None:
-            # One callback serves all records of the batch, so the committing thread wakes the loop only once for it.
-            waiters = []
-            self._record_waiters[batch] = waiters
-            batch.when_done(lambda: call_in_loop(loop, self._notify_record_waiters, batch, None))
-        waiters.append((delivery._token, future))
-
-        try:
-            return await future
-        except Exception:
-            # The groups may continue past this failed send, unless the error ends a task that nothing awaits.
-            take_errors_once_handled([delivery])
-            raise
-
-    async def _add_when_possible(self, add: Callable[[], Delivery[T]]) -> Delivery[T]:
-        """Call `add` as soon as it is this task's turn and there is memory for the records. Return their delivery."""
-        deadline: Deadline | None = None
-        while True:
-            try:
-                if self._can_add_now():
-                    return add()
-                return await self._look_up_in_order(add)
-            except _BufferFull:
-                if deadline is None:
-                    deadline = Deadline(self.settings["max_block_ms"] / 1000)
-
-            await self._wait_for_memory(deadline)
-            self._checked_loop()  # Another task may have closed the producer meanwhile.
-
-    def _can_add_now(self) -> bool:
-        """Return whether a record can be added in the loop, without blocking it or overtaking an earlier record."""
-        return not self._waiting_lookups and self._context.can_read_now()
-
-    async def _look_up_in_order(self, work: Callable[[], T]) -> T:
-        """Run a lookup after those that are already waiting, so that no record, flush or close overtakes a record."""
-        if self._context.is_remote:
-            return await self._context.look_up(work)  # The lookup thread keeps the order.
-
-        self._waiting_lookups += 1
-        try:
-            async with self._lookup_lock:
-                await self._context.wait_until_readable()
-                return work()
-        finally:
-            self._waiting_lookups -= 1
-
-    async def _wait_for_earlier_sends(self) -> None:
-        """Wait until the records that tasks have sent are in batches, except those that wait for memory."""
-        # The tasks of an earlier loop may never continue, so only those of the running loop are waited for.
-        has_waiting_sends = self._waiting_lookups > 0 and self._loop is asyncio.get_running_loop()
-        if self._context.is_remote or has_waiting_sends:
-            await self._look_up_in_order(do_nothing)
-
-    async def _wait_for_memory(self, deadline: Deadline) -> None:
-        """Wait until less than `buffer_memory` is uncommitted; raises `KafkaTimeoutError` at the deadline."""
-        loop = asyncio.get_running_loop()
-        while not self._sync._has_memory():
-            self._scheduler.commit_soon()
-            if deadline.passed():
-                raise KafkaTimeoutError(
-                    f"more than buffer_memory={self.settings['buffer_memory']} bytes still wait to be committed "
-                    f"after max_block_ms={self.settings['max_block_ms']}: raise "
-                    "one of them, or check why the store is slow"
-                )
-
-            waiter: asyncio.Future[None] = loop.create_future()
-            self._memory_waiters.add(waiter)
-            try:
-                await asyncio.wait([waiter], timeout=min(deadline.left(), MEMORY_POLL_SECONDS))
-            finally:
-                self._memory_waiters.discard(waiter)
+    def _refuse(self, error: Exception, topic: object, key: Any = None, value: Any = None) -> Coroutine[Any, Any, Any]:
+        """Return the outcome of a call that has failed at once."""
+        call = self._backlog.add_invalid(topic, key, value, error)
+        if isinstance(error, ClosedError):
+            # It is too late for `close` to report this, but Python warns if a native coroutine is never awaited.
+            return self._wait_for_call(call)
+        return OptionalWait(self._wait_for_call, call)
 
     @overload
-    async def send_many(
+    def send_many(
         self,
         topic: Topic[K, V],
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
         **options: Unpack[SendManyOptions],
-    ) -> OffsetRanges: ...
+    ) -> Coroutine[Any, Any, OffsetRanges]: ...
     @overload
-    async def send_many(
+    def send_many(
         self,
         topic: str,
         values: Iterable[Raw],
         *,
         keys: Iterable[bytes | None] | None = None,
         **options: Unpack[SendManyOptions],
-    ) -> OffsetRanges: ...
-    async def send_many(
+    ) -> Coroutine[Any, Any, OffsetRanges]: ...
+    @starts_when_called
+    def send_many(
         self,
         topic: Any,
         values: Iterable[Any],
@@ -432,11 +377,14 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         headers: Iterable[Headers] | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> OffsetRanges:
-        """Send many records efficiently, and wait until they are committed: batch by batch, not atomically.
+    ) -> Coroutine[Any, Any, OffsetRanges]:
+        """Send many records efficiently: batch by batch, not atomically. Await the result to wait for the commits.
 
-        Other tasks can run after every 1,000 records. If this raises or is canceled, records from earlier in the
-        iterable may still be committed.
+        As with `send`, the call itself fixes the order, so this producer's later sends wait for the last record. It
+        takes up to 1,000 records at once. The loop takes the others as `buffer_memory` allows, between other tasks.
+
+        Canceling stops the reading of a generator, but a list is sent completely. If this raises or is canceled,
+        records from earlier in the iterable may still be committed.
 
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
@@ -468,81 +416,22 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
-        self._checked_loop()
-        handle = handle_of(topic)
-        columns = [None if column is None else iter(column) for column in (values, keys, timestamps_ms, headers)]
-        deliveries: list[Delivery[OffsetRanges]] = []
+        self._own_loop()
+        chunk_bytes = min(STREAM_BYTES, max(1, self.settings["buffer_memory"] // sync.CHUNKS_PER_BUFFER))
+        try:
+            self._check_open()
+            handle = handle_of(topic)
+            due_ms = due_time(delay, deliver_at, self._sync._writer)
+            reader = chunk_reader(handle, (values, keys, headers, timestamps_ms), STREAM_RECORDS, chunk_bytes)
+        except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
+            interrupts.reraise()
+            return self._refuse(error, topic)
 
-        # The later chunks are in no batch yet, so `WaitingSend` must keep groups from storing their progress meanwhile.
-        with WaitingSend(self._sync, handle):
-            while True:
-                if not self._sync._has_memory():
-                    await self._wait_for_memory(Deadline(self.settings["max_block_ms"] / 1000))
-                    self._checked_loop()  # Another task may have closed the producer meanwhile.
-
-                chunk_values, chunk_keys, chunk_timestamps_ms, chunk_headers = map(_next_chunk, columns)
-                if chunk_values is None:
-                    chunk_values = []
-                add = partial(
-                    self._sync.send_many,
-                    handle,
-                    chunk_values,
-                    keys=chunk_keys,
-                    partition=partition,
-                    timestamps_ms=chunk_timestamps_ms,
-                    headers=chunk_headers,
-                    delay=delay,
-                    deliver_at=deliver_at,
-                )
-
-                try:
-                    deliveries.append(await self._add_when_possible(add))
-                except SerializationError:
-                    # The error has the record's index in this chunk. Serializing the chunk again raises an error with
-                    # its index in the whole iterable.
-                    encoder = self._sync._target(handle).encoder
-                    encoder.columns(chunk_values, chunk_keys, first=len(deliveries) * STREAM_RECORDS)
-                    raise
-
-                # The final, empty chunk was added too, which detects a column that is longer than `values`.
-                if not chunk_values:
-                    break
-                await asyncio.sleep(0)
-
-            return await self._wait_for_ranges(deliveries)
-
-    async def _wait_for_ranges(self, deliveries: list[Delivery[OffsetRanges]]) -> OffsetRanges:
-        """Wait for all deliveries. Return their offsets by partition, or raise the first error."""
-        for delivery in deliveries:
-            await self._wait_for_delivery(delivery)
-
-        # `error_of` marks an error as reported. It is called for all deliveries, so that `close` raises none again.
-        outcomes = [delivery._pending.error_of(None) for delivery in deliveries]
-        errors = [error for error in outcomes if error is not None]
-        if errors:
-            # The groups may continue past these failed sends, unless the error ends a task that nothing awaits.
-            take_errors_once_handled(deliveries)
-            raise errors[0]
-
-        ranges = OffsetRanges()
-        ranges.schedule_ids = tuple(chain.from_iterable(delivery.schedule_ids for delivery in deliveries))
-        for delivery in deliveries:
-            for partition, offsets in delivery.result().items():
-                earliest_offsets = ranges.get(partition, offsets)
-                ranges[partition] = range(earliest_offsets.start, offsets.stop)
-        return ranges
-
-    async def _wait_for_delivery(self, delivery: Delivery[Any]) -> None:
-        """Wait until a delivery has succeeded or failed. Raises only an unexpected error of the committing thread."""
-        loop = asyncio.get_running_loop()
-        while not delivery.done():
-            waiter: asyncio.Future[None] = loop.create_future()
-            self._delivery_waiters[waiter] = delivery
-            delivery._pending.when_done(partial(call_in_loop, loop, _wake, waiter))
-            try:
-                await waiter
-            finally:
-                self._delivery_waiters.pop(waiter, None)
+        due: Any = None if due_ms is None else FixedDueTime(due_ms)
+        send = partial(self._sync.send_many, raw_handle(handle), partition=partition, delay=due)
+        call = self._backlog.new_call(topic)
+        Stream(self._backlog, call, reader, send).start(self._loop)
+        return OptionalWait(self._wait_for_call, call, call.cancel)
 
     # Transactions
 
@@ -563,42 +452,58 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        self._checked_loop()
+        self._check_open()
         transaction = Transaction(self._context, self._sync.transaction, group)
         self._transactions.add(transaction)
         return transaction
 
-    # Waking tasks after a commit
+    # Waiting for outcomes
 
     def _on_commit(self, error: BaseException | None) -> None:
-        """Notify the event loop that a commit has freed memory, or raised `error`. Runs in the committing thread."""
-        if self._loop is not None and (self._memory_waiters or error is not None):
-            call_in_loop(self._loop, self._wake_waiters, error)
+        """Announce that a commit has freed memory, or has raised `error`. Runs in the committing thread."""
+        self._backlog.on_commit()
+        if self._waiters is not None and error is not None:
+            call_in_loop(self._waiters.loop, self._waiters.raise_in_tasks, error)
 
-    def _wake_waiters(self, error: BaseException | None) -> None:
-        """Wake the tasks that are waiting for memory. Raise an unexpected error in tasks without an outcome."""
-        for waiter in self._memory_waiters:
-            _wake(waiter)
+    def _running_waiters(self) -> Waiters:
+        """Return the waiters of the running loop."""
+        if self._own_loop() is None or self._waiters is None:
+            return Waiters(asyncio.get_running_loop())
+        return self._waiters
 
-        if error is not None:
-            for batch in list(self._record_waiters):
-                self._notify_record_waiters(batch, error)
-            for waiter, delivery in self._delivery_waiters.items():
-                if not waiter.done() and not delivery.done():
-                    waiter.set_exception(error)
+    async def _wait_for_record(self, delivery: Delivery[RecordMetadata]) -> RecordMetadata:
+        """Wait for a record that has joined its batch at once, and return its metadata or raise its error."""
+        batch = delivery._pending
+        assert isinstance(batch, PendingBatch)
+        if not batch.is_done:
+            await self._running_waiters().until_done(batch)
 
-    def _notify_record_waiters(self, batch: PendingBatch, unexpected_error: BaseException | None) -> None:
-        """Deliver a batch's outcome to its waiting tasks, or `unexpected_error` if the batch has no outcome yet."""
-        for token, future in self._record_waiters.pop(batch, ()):
-            if future.done():
-                continue  # The task was canceled. If its record has failed, `close` reports that.
+        if batch.error is not None:
+            failure = self._backlog.new_failure(batch.error)
+            failure.deliveries.append(delivery)
+            failure.raise_in_task()
+        return batch.outcome_of(delivery._token)
 
-            # `error_of` also marks the error as reported, so that `close` does not raise it again.
-            error = batch.error_of(token) if batch.is_done else unexpected_error
-            if error is None:
-                future.set_result(batch.outcome_of(token))
-            else:
-                future.set_exception(error)
+    async def _wait_for_call(self, call: Call) -> Any:
+        """Wait for a call in the backlog, and return its result or raise its error."""
+        if not call.is_done:
+            waiters = self._running_waiters()
+            stream = call.stream
+            if stream is not None and stream.loop is not waiters.loop:
+                # The call was made before this loop ran.
+                stream.loop = waiters.loop
+                stream.continue_soon()
+            try:
+                await waiters.until_done(call)
+            except BaseException:
+                call.cancel()
+                raise
+
+        if call.failure is not None:
+            call.failure.raise_in_task()
+        if len(call.results) == 1:
+            return call.results[0]
+        return _joined_ranges(call.results)
 
     # Ending
 
@@ -614,7 +519,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         Raises:
             KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
         """
-        self._checked_loop()
+        self._check_open()
         check_timeout(timeout)
 
         # The blocking flush applies `timeout` only once it has started. On a connection, earlier sends may occupy the
@@ -625,7 +530,6 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         try:
             async with asyncio.timeout(loop_timeout) as scope:
-                await self._wait_for_earlier_sends()
                 await self._context.threads.call(lambda: self._sync.flush(timeout))
         except TimeoutError:
             interrupts.reraise()
@@ -643,7 +547,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         producer.
 
         Raises:
-            DeliveryError: Records failed, and no task has received the error.
+            DeliveryError: Records failed, and the program has not received the error.
             KafkaTimeoutError: Records are still pending after `delivery_timeout_ms`. They may be committed later.
         """
         if self._sync._closed:
@@ -658,11 +562,13 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             await transaction.close()
 
         try:
-            await self._wait_for_earlier_sends()
             await self._context.threads.call(self._flush_for_close)
         except KafkaTimeoutError:
             self._sync._mark_closed()
             raise
+
+        if self._backlog.failures or self._sync._queue.failed:
+            await let_errors_propagate()
 
         # This releases the producer's connections, and raises `DeliveryError` for the failures that no task received.
         # Every batch has its outcome. The timeout is 0, so that the loop does not block until the committing thread has
@@ -674,13 +580,12 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         self._sync._flush(Deadline(self._sync._delivery_timeout))
 
 
-def _next_chunk(column: Iterator[Any] | None) -> list[Any] | None:
-    """Return the next values, keys, timestamps or headers of `send_many`, or None if that argument was omitted."""
-    if column is None:
-        return None
-    return list(islice(column, STREAM_RECORDS))
-
-
-def _wake(waiter: "asyncio.Future[None]") -> None:
-    if not waiter.done():
-        waiter.set_result(None)
+def _joined_ranges(chunk_ranges: list[OffsetRanges]) -> OffsetRanges:
+    """Return the offsets from the first chunk of a `send_many` to its last."""
+    ranges = OffsetRanges()
+    ranges.schedule_ids = tuple(chain.from_iterable(chunk.schedule_ids for chunk in chunk_ranges))
+    for chunk in chunk_ranges:
+        for partition, offsets in chunk.items():
+            earliest_offsets = ranges.get(partition, offsets)
+            ranges[partition] = range(earliest_offsets.start, offsets.stop)
+    return ranges

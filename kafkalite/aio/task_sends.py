@@ -1,96 +1,182 @@
-"""What the groups of this process need to know about sends in asyncio tasks.
+"""What the sends of asyncio return, and how their errors reach the program.
 
-A group stores its progress only after the earlier sends of its process are stored, so that a crash cannot lose their
-records (`common.unstored_sends`). For that, each member has a *barrier*. A failed send holds it back until the program
-has *taken* the error, that is, received it.
+A send takes effect when it is called, so its method is no `async def`. It still returns a `Coroutine`, because
+`create_task` and `run_coroutine_threadsafe` accept nothing else. Unlike a native one, that need not be awaited.
+It is no future: `asyncio.wait` would refuse what `ensure_future` returns for an object that is both.
 
-With asyncio, a send may be suspended before its records are in a batch, and its error may end an unawaited task.
+An error is *received* once `await` has raised it, unless it has ended a task whose exception nothing has retrieved. It
+is *taken* a moment later, which lets the groups of this process continue (`common.unstored_sends`).
 """
 
 import asyncio
+import inspect
+import sys
 import threading
-from collections.abc import Sequence
-from typing import Any, Final
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from typing import Any, Final, NoReturn, Protocol, TypeVar
 
-from kafkalite.api import producer as sync
-from kafkalite.api.writing.delivery import Delivery
-from kafkalite.common.unstored_sends import ERROR_GRACE_SECONDS, POLL_SECONDS, unstored_sends
-from kafkalite.system import clock
+from kafkalite.common.unstored_sends import ERROR_GRACE_SECONDS
+from kafkalite.noop import do_nothing
 from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import call_in_loop
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 RETRIEVAL_POLL_SECONDS: Final = 0.1
 """How often to check whether a task's exception was retrieved. asyncio has no callback for that."""
+PROPAGATION_ITERATIONS: Final = 10
+"""The iterations of the loop in which an error can reach the program. Each task that it ends on the way takes one."""
 
 
-class WaitingSend:
-    """Holds back groups during its `with` block, for a send whose records are not all in batches yet.
+def starts_when_called(method: F) -> F:
+    """Mark a method as a coroutine function, so that frameworks and mocks await what it returns."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(method)
+    else:
+        vars(method)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return method
 
-    It implements the protocol `unstored_sends.Send`: a member that is about to store its progress calls
-    `stop_lingering` and `wait` to get the records stored. `topic` is a blocking topic or a name.
-    """
 
-    def __init__(self, producer: sync.Producer, topic: object) -> None:
-        self._producer = producer
-        self._topic = topic
-        self._loop = asyncio.get_running_loop()
-        self._loop_thread = threading.get_ident()
+class SendFailure:
+    """The error of one call, and whether the program has it."""
 
-    def __enter__(self) -> None:
-        if self._producer._waits_for_acks:  # A send with `acks=0` holds back no group.
-            unstored_sends.add(self)
+    def __init__(self, error: BaseException, on_taken: "Callable[[SendFailure], None] | None" = None) -> None:
+        self.error = error
+        self._on_taken = on_taken
+        self._is_taken = False
+        self._awaiting_thread: int | None = None
+        self._awaiting_task: asyncio.Task[Any] | None = None
 
-    def __exit__(self, *_: object) -> None:
-        unstored_sends.remove([self])
+    def raise_in_task(self) -> NoReturn:
+        """Raise the error in the running task, which has awaited the call."""
+        self._awaiting_task = asyncio.current_task()
+        self._awaiting_thread = threading.get_ident()
+        loop = asyncio.get_running_loop()
+        # Wait two iterations of the loop. If the error ends the task now, its done callbacks run in the first.
+        loop.call_soon(loop.call_soon, self._take_once_received, Deadline(ERROR_GRACE_SECONDS))
+        raise self.error
+
+    def is_received(self) -> bool:
+        """Return whether the program has the error."""
+        if self._is_taken:
+            return True
+        task = self._awaiting_task
+        # asyncio sets this flag while it would log "Task exception was never retrieved".
+        is_left_in_task = task is not None and task._log_traceback
+        return self._awaiting_thread is not None and not is_left_in_task
+
+    def is_taken(self) -> bool:
+        """Return whether a group in the calling thread may continue."""
+        if self._awaiting_thread == threading.get_ident():
+            # A blocking group in the loop's thread cannot wait for further iterations.
+            return self.is_received()
+        return self._is_taken
+
+    def _take_once_received(self, grace_period: Deadline) -> None:
+        loop = asyncio.get_running_loop()
+        if self.is_received():
+            # A `TaskGroup` that has retrieved the error cancels its parent. That must reach the group first.
+            loop.call_soon(self._take)
+        elif not grace_period.passed():
+            loop.call_later(RETRIEVAL_POLL_SECONDS, self._take_once_received, grace_period)
+
+    def _take(self) -> None:
+        self._is_taken = True
+        self._awaiting_task = None
+        if self._on_taken is not None:
+            self._on_taken(self)
+
+
+async def let_errors_propagate() -> None:
+    """Let the tasks that wait for failed sends run, before their errors count as ignored."""
+    for _ in range(PROPAGATION_ITERATIONS):
+        await asyncio.sleep(0)
+
+
+class _Pending(Protocol):
+    """A batch, or a call in the backlog."""
 
     @property
-    def destination(self) -> str:
-        """The topic and the store, for messages."""
-        topic_name = getattr(self._topic, "name", self._topic)
-        return f"topic {topic_name!r} of {self._producer._backend.location}"
-
-    def is_abandoned(self) -> bool:
-        """Return whether the task can no longer finish its call."""
-        return not self._loop.is_running()
-
-    def stop_lingering(self) -> None:
-        """Do nothing: there is no batch yet."""
-
-    def wait(self, deadline: Deadline) -> None:
-        """Commit the records that have reached their batches, and give the task time to add the others."""
-        if self.is_abandoned() or threading.get_ident() == self._loop_thread:
-            # The task cannot continue while its loop is stopped, or is blocked by this very call.
-            unstored_sends.remove([self])
-            return
-
-        self._producer._seal_all()
-        self._producer._commit(deadline)
-        clock.sleep(POLL_SECONDS)
+    def is_done(self) -> bool: ...
+    def when_done(self, callback: Callable[[], None], /) -> None: ...
 
 
-def take_errors_once_handled(deliveries: Sequence[Delivery[Any]]) -> None:
-    """Let groups pass the failed sends whose error the current task is raising, unless no code receives that error.
+class Waiters:
+    """The tasks of one loop that wait for sends. Waking the loop takes a system call, so they share that."""
 
-    An error that ends its task, as in `create_task(producer.send(…))`, counts only when it is retrieved from the task.
-    If that takes longer than `ERROR_GRACE_SECONDS`, the groups raise `DeliveryError` instead.
-    """
-    task = asyncio.current_task()
-    if task is None or not unstored_sends.barriers:
-        return
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self._futures: dict[_Pending, list[asyncio.Future[None]]] = {}
+        self._done: deque[_Pending] = deque()
+        self._is_loop_notified = False
 
-    loop = task.get_loop()
-    grace_period = Deadline(ERROR_GRACE_SECONDS)
+    def until_done(self, pending: _Pending) -> asyncio.Future[None]:
+        """Return a future for one task, which may cancel it."""
+        future: asyncio.Future[None] = self.loop.create_future()
+        if pending in self._futures:
+            self._futures[pending].append(future)
+        else:
+            self._futures[pending] = [future]
+            pending.when_done(partial(self._notify_loop, pending))
+        return future
 
-    def take_errors() -> None:
-        for delivery in deliveries:
-            delivery._pending.take_error(delivery._token)
+    def _notify_loop(self, pending: _Pending) -> None:
+        self._done.append(pending)
+        if not self._is_loop_notified:
+            self._is_loop_notified = True
+            call_in_loop(self.loop, self._wake_tasks)
 
-    def check_retrieved() -> None:
-        # asyncio sets this flag while it would log "Task exception was never retrieved".
-        if not task._log_traceback:
-            # A `TaskGroup` that has retrieved the error cancels its parent. That must reach the group first.
-            loop.call_soon(take_errors)
-        elif not grace_period.passed():
-            loop.call_later(RETRIEVAL_POLL_SECONDS, check_retrieved)
+    def _wake_tasks(self) -> None:
+        # The flag is cleared first, so that a thread that finds it set can rely on the loop below.
+        self._is_loop_notified = False
+        while self._done:
+            for future in self._futures.pop(self._done.popleft()):
+                if not future.done():
+                    future.set_result(None)
 
-    # Wait two iterations of the loop. If the error ends the task now, its done callbacks run in the first.
-    loop.call_soon(loop.call_soon, check_retrieved)
+    def raise_in_tasks(self, error: BaseException) -> None:
+        """Raise an unexpected error in the tasks whose sends have no outcome. Their records are still retried."""
+        for pending, futures in self._futures.items():
+            for future in futures:
+                if not future.done() and not pending.is_done:
+                    future.set_exception(error)
+
+
+class OptionalWait(Coroutine[Any, Any, T]):
+    """The coroutine `wait(argument)`, created on first use, so that dropping it causes no warning. It needs no loop."""
+
+    __slots__ = ("_argument", "_coroutine", "_on_cancel", "_wait")
+
+    def __init__(
+        self,
+        wait: Callable[[Any], Coroutine[Any, Any, T]],
+        argument: object,
+        on_cancel: Callable[[], None] = do_nothing,
+    ) -> None:
+        """`on_cancel` is called if a task is canceled before it starts, in which case no line of `wait` runs."""
+        self._on_cancel = on_cancel
+        self._wait = wait
+        self._argument = argument
+        self._coroutine: Coroutine[Any, Any, T] | None = None
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self._wait(self._argument).__await__()
+
+    def _created(self) -> Coroutine[Any, Any, T]:
+        if self._coroutine is None:
+            self._coroutine = self._wait(self._argument)
+        return self._coroutine
+
+    def send(self, value: object, /) -> Any:
+        return self._created().send(value)
+
+    def throw(self, *thrown: Any) -> Any:
+        if self._coroutine is None:
+            self._on_cancel()
+        return self._created().throw(*thrown)
+
+    def close(self) -> None:
+        self._created().close()

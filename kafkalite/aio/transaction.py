@@ -6,31 +6,38 @@ A commit that has started always runs to completion: `shielded_outcome` defers a
 That costs two threads' turns, and a flush for every few transactions. So a *shared* transaction, which is one of a
 local store without a producer or a group, begins in the event loop. Unless it is unusual, the loop also builds its
 commit, and the store's queue writes that together with those of other tasks.
+
+A *write*, such as `send`, takes effect when it is called: at once, or in its turn in the `CallQueue`. A commit first
+waits for the writes. If one has failed and the program has not received the error, it aborts instead.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from concurrent.futures import Future
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
+from kafkalite import interrupts
 from kafkalite.aio.call_queue import CallQueue
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_call_queue
+from kafkalite.aio.serializing import raw_handle, serialize_record, serialize_records
+from kafkalite.aio.task_sends import OptionalWait, SendFailure, let_errors_propagate, starts_when_called
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.backend import Commit
-from kafkalite.errors import ConfigError, TransactionStateError, noted_on
+from kafkalite.errors import ConfigError, KafkaliteError, TransactionStateError, noted_on
 from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.loop.batching import BatchQueue
-from kafkalite.system.loop.threads import in_this_context, shielded_outcome, wait_despite_cancellation
+from kafkalite.system.loop.threads import in_this_context, outcome, shielded_outcome, wait_despite_cancellation
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -48,6 +55,9 @@ class Transaction(metaclass=AnswersHabits):
 
     Nothing inside the block bypasses the transaction. Lookups by key read through it, and other ways to write to the
     same store raise `TransactionStateError`, except inside `Store.autocommit`.
+
+    `send`, `send_many`, `cancel`, `send_offsets` and `apply` take effect in the order of their calls, even without
+    `await`. If one fails and the program does not receive the error, the commit aborts the transaction and raises it.
 
     A topic handle may come from any connection to the same file, or to the same cluster. That includes a blocking
     `kafkalite.Topic`, which a module can open at its top level.
@@ -85,6 +95,8 @@ class Transaction(metaclass=AnswersHabits):
 
         self._is_open = False
         """Whether tasks may use the transaction. It is also False while a thread begins or ends it."""
+        self._last_queued_write: Future[Any] | None = None
+        self._failures: list[SendFailure] = []
 
     @cached_property
     def _call_queue(self) -> CallQueue:
@@ -136,10 +148,41 @@ class Transaction(metaclass=AnswersHabits):
             return
 
         if error is None:
+            await self._abort_unless_written()
             await self._commit(commit_or_abort, may_try_again=False)
             return
         with noted_on(error, "aborting the transaction"):
             await shielded_outcome(self._call_queue.begin(commit_or_abort))
+
+    async def _finish_writes(self) -> BaseException | None:
+        """Wait for the writes so far. Return the first error that the program has not received, if there is one."""
+        queued_write = self._last_queued_write
+        if queued_write is not None and not queued_write.done():
+            await outcome(queued_write)
+        if not self._failures:
+            return None
+
+        await let_errors_propagate()
+        for failure in self._failures:
+            if not failure.is_received():
+                failure.error.add_note("Nothing awaited this failed write, so its transaction was not committed.")
+                return failure.error
+        return None
+
+    async def _abort_unless_written(self) -> None:
+        """Abort and raise if a commit would lack a write that the program relies on."""
+        if self._sync._phase is not sync.TransactionPhase.OPEN:
+            return
+        try:
+            error = await self._finish_writes()
+        except asyncio.CancelledError as cancellation:
+            error = cancellation
+        if error is None:
+            return
+
+        with noted_on(error, "aborting the transaction"):
+            await shielded_outcome(self._call_queue.begin(partial(self._sync.__exit__, type(error), error, None)))
+        raise error
 
     async def _commit(self, commit_alone: Callable[[], None], *, may_try_again: bool) -> None:
         """Commit with other tasks' transactions if that is possible, and otherwise call `commit_alone` in a thread."""
@@ -150,10 +193,10 @@ class Transaction(metaclass=AnswersHabits):
             await shielded_outcome(self._call_queue.begin(commit_alone))
             return
 
-        outcome = self._shared_commits.submit(commit, self._sync._batches.bytes)
-        cancellation = await wait_despite_cancellation(outcome)
+        stored = self._shared_commits.submit(commit, self._sync._batches.bytes)
+        cancellation = await wait_despite_cancellation(stored)
         try:
-            if not self._sync._end_shared_commit(commit, outcome.exception(), may_try_again=may_try_again):
+            if not self._sync._end_shared_commit(commit, stored.exception(), may_try_again=may_try_again):
                 await shielded_outcome(self._call_queue.begin(commit_alone))
         except Exception as failure:
             if cancellation is None:
@@ -165,14 +208,17 @@ class Transaction(metaclass=AnswersHabits):
     # Reading
 
     @overload
-    async def get(
+    def get(
         self, topic: Topic[K, V] | BlockingTopic[K, V], key: K | None, *, partition: int | None = None
-    ) -> Record[K, V] | None: ...
+    ) -> Coroutine[Any, Any, Record[K, V] | None]: ...
     @overload
-    async def get(
+    def get(
         self, topic: str, key: bytes | None, *, partition: int | None = None
-    ) -> Record[bytes, Raw] | None: ...
-    async def get(self, topic: Any, key: Any, *, partition: int | None = None) -> Record[Any, Any] | None:
+    ) -> Coroutine[Any, Any, Record[bytes, Raw] | None]: ...
+    @starts_when_called
+    def get(
+        self, topic: Any, key: Any, *, partition: int | None = None
+    ) -> Coroutine[Any, Any, Record[Any, Any] | None]:
         """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
 
         It also sees the records that this transaction has sent. The store is read only once for each key, so reads are
@@ -204,30 +250,37 @@ class Transaction(metaclass=AnswersHabits):
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
         """
-        handle = _blocking_handle(topic)
-        self._check_open()
+        # The lookup starts now, or a `send` that is called later, as in `gather`, would overtake it.
+        try:
+            handle = _blocking_handle(topic)
+            self._check_open()
+            get = partial(self._sync.get, handle, key, partition=partition)
 
-        # A key that was read before is in memory, so the loop can return it, unless a thread is using the transaction.
-        if self._call_queue.is_idle and self._sync._has_read(handle, key, partition):
-            return self._sync.get(handle, key, partition=partition)
-        return await self._call_queue.call(partial(self._sync.get, handle, key, partition=partition))
+            # A key that was read before is in memory, so the loop can return it, unless a thread has the transaction.
+            if self._call_queue.is_idle and self._sync._has_read(handle, key, partition):
+                return _result_of(get())
+            return outcome(self._call_queue.begin(get))
+        except Exception as error:  # noqa: BLE001  (raised where the lookup is awaited)
+            interrupts.reraise()
+            return _result_of(SendFailure(error))
 
     # Sending
 
     @overload
-    async def send(
+    def send(
         self,
         topic: Topic[K, V] | BlockingTopic[K, V],
         value: V,
         *,
         key: K | None = None,
         **options: Unpack[TxSendOptions],
-    ) -> Delivery[RecordMetadata]: ...
+    ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]: ...
     @overload
-    async def send(
+    def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
-    ) -> Delivery[RecordMetadata]: ...
-    async def send(
+    ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]: ...
+    @starts_when_called
+    def send(
         self,
         topic: Any,
         value: Any,
@@ -240,11 +293,11 @@ class Transaction(metaclass=AnswersHabits):
         expected_key_offset: int | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
-    ) -> Delivery[RecordMetadata]:
-        """Add a record to the transaction. If this raises, the transaction remains open without the record.
+    ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]:
+        """Add a record to the transaction. If awaiting this raises, the transaction remains open without the record.
 
-        If the task is canceled, the record may have been added; a cancellation that leaves the block aborts the
-        transaction.
+        The call itself adds the record. Canceling does not withdraw it, but a cancellation that leaves the block aborts
+        the transaction.
 
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
@@ -277,10 +330,11 @@ class Transaction(metaclass=AnswersHabits):
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        return await self._add(
+        return self._add(
             self._sync.send,
             topic,
-            value,
+            serialize_record,
+            value=value,
             key=key,
             partition=partition,
             timestamp_ms=timestamp_ms,
@@ -292,24 +346,25 @@ class Transaction(metaclass=AnswersHabits):
         )
 
     @overload
-    async def send_many(
+    def send_many(
         self,
         topic: Topic[K, V] | BlockingTopic[K, V],
         values: Iterable[V],
         *,
         keys: Iterable[K | None] | None = None,
         **options: Unpack[TxSendManyOptions],
-    ) -> Delivery[OffsetRanges]: ...
+    ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]: ...
     @overload
-    async def send_many(
+    def send_many(
         self,
         topic: str,
         values: Iterable[Raw],
         *,
         keys: Iterable[bytes | None] | None = None,
         **options: Unpack[TxSendManyOptions],
-    ) -> Delivery[OffsetRanges]: ...
-    async def send_many(
+    ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]: ...
+    @starts_when_called
+    def send_many(
         self,
         topic: Any,
         values: Iterable[Any],
@@ -323,11 +378,11 @@ class Transaction(metaclass=AnswersHabits):
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
         validate: bool = True,
-    ) -> Delivery[OffsetRanges]:
+    ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
 
-        If the task is canceled, the records may have been added; a cancellation that leaves the block aborts the
-        transaction.
+        The call itself adds the records. Canceling does not withdraw them, but a cancellation that leaves the block
+        aborts the transaction.
 
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
@@ -362,10 +417,11 @@ class Transaction(metaclass=AnswersHabits):
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        return await self._add(
+        return self._add(
             self._sync.send_many,
             topic,
-            values,
+            serialize_records,
+            values=values,
             keys=keys,
             partition=partition,
             timestamps_ms=timestamps_ms,
@@ -377,9 +433,10 @@ class Transaction(metaclass=AnswersHabits):
             validate=validate,
         )
 
-    async def cancel(
+    @starts_when_called
+    def cancel(
         self, topic: Topic[Any, Any] | BlockingTopic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False
-    ) -> None:
+    ) -> Coroutine[Any, Any, None]:
         """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
 
         Args:
@@ -395,11 +452,12 @@ class Transaction(metaclass=AnswersHabits):
             UnknownTopicError: The topic does not exist.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        await self._add(self._sync.cancel, topic, schedule_id, missing_ok=missing_ok)
+        return self._add(self._sync.cancel, topic, None, schedule_id=schedule_id, missing_ok=missing_ok)
 
     has_outdated_reads = in_call_queue(sync.Transaction.has_outdated_reads)
 
-    async def apply(self, function: Callable[[sync.Transaction], T]) -> T:
+    @starts_when_called
+    def apply(self, function: Callable[[sync.Transaction], T]) -> Coroutine[Any, Any, T]:
         """Call a function that was written for the blocking API in a thread, as part of this transaction.
 
         Args:
@@ -411,22 +469,57 @@ class Transaction(metaclass=AnswersHabits):
         Raises:
             TransactionStateError: The transaction is not open.
         """
-        self._check_open()
-        return await self._call_queue.call(in_this_context(partial(self._sync.apply, function)))
+        return self._queue_write(partial(self._sync.apply, function))
 
-    async def _add(self, method: Callable[..., T], topic: Any, *args: Any, **kwargs: Any) -> T:
-        """Call a method that adds to the blocking transaction's buffer: in the event loop, unless it could block."""
-        handle = _blocking_handle(topic)
-        self._check_open()
+    def _add(
+        self,
+        method: Callable[..., T],
+        topic: Any,
+        serialize: Callable[[Any, dict[str, Any]], dict[str, Any]] | None,
+        **arguments: Any,
+    ) -> Coroutine[Any, Any, T]:
+        """Call a method that adds to the blocking transaction's buffer: at once, unless it could block."""
+        try:
+            handle = _blocking_handle(topic)
+            self._check_open()
+            # The method may have to look up the topic. A call that is running, such as a `get`, holds the transaction.
+            if self._is_idle() and self._context.can_read_now():
+                return OptionalWait(_result_of, method(handle, **arguments))
 
-        # A connection may have to look up the topic. A call that is running, such as a `get`, holds the transaction.
-        if self._context.is_remote or not self._is_idle():
-            return await self._call_queue.call(in_this_context(partial(method, handle, *args, **kwargs)))
+            if serialize is not None:
+                arguments = serialize(handle, arguments)
+                handle = raw_handle(handle)
+        except Exception as error:  # noqa: BLE001  (raised where the write is awaited)
+            interrupts.reraise()
+            return self._refuse(error)
+        return self._queue_write(partial(method, handle, **arguments))
 
-        if not self._context.can_read_now():
-            await self._context.wait_until_readable()
-            self._check_open()  # Another task may have ended the transaction meanwhile.
-        return method(handle, *args, **kwargs)
+    def _queue_write(self, write: Callable[[], T]) -> Coroutine[Any, Any, T]:
+        """Begin a write in a thread, after the earlier calls."""
+        try:
+            self._check_open()
+            queued_write = self._call_queue.begin(in_this_context(partial(self._try_write, write)))
+        except KafkaliteError as error:
+            return self._refuse(error)
+        self._last_queued_write = queued_write
+        return OptionalWait(_queued_result_of, queued_write)
+
+    def _try_write(self, write: Callable[[], T]) -> T | SendFailure:
+        try:
+            return write()
+        except BaseException as error:  # noqa: BLE001  (raised where the write is awaited)
+            return self._new_failure(error)
+
+    def _new_failure(self, error: BaseException) -> SendFailure:
+        failure = SendFailure(error)
+        self._failures.append(failure)
+        return failure
+
+    def _refuse(self, error: Exception) -> Coroutine[Any, Any, Any]:
+        if self._is_open and self._sync._phase is sync.TransactionPhase.OPEN:
+            return OptionalWait(_result_of, self._new_failure(error))
+        # No commit will report this, but Python warns if a native coroutine is never awaited.
+        return _result_of(SendFailure(error))
 
     def _check_open(self) -> None:
         """Raise `TransactionStateError` unless the transaction is open.
@@ -445,13 +538,14 @@ class Transaction(metaclass=AnswersHabits):
         self._check_open()
         return self._sync
 
-    async def send_offsets(
+    @starts_when_called
+    def send_offsets(
         self,
         offsets: Mapping[TopicPartition, int],
         group: GroupMetadata,
         *,
         metadata: Mapping[TopicPartition, str] | None = None,
-    ) -> None:
+    ) -> Coroutine[Any, Any, None]:
         """Add a consumer's offsets to the transaction (`sendOffsetsToTransaction`, KIP-447).
 
         Use this for a consumer other than the transaction's own `group`, whose offsets are included automatically.
@@ -471,8 +565,10 @@ class Transaction(metaclass=AnswersHabits):
             TransactionStateError: The transaction is not open.
             UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
-        self._check_open()
-        await self._call_queue.call(partial(self._sync.send_offsets, offsets, group, metadata=metadata))
+        if isinstance(offsets, Mapping):
+            # The program may advance its offsets before the thread reads them.
+            offsets = dict(offsets)
+        return self._queue_write(partial(self._sync.send_offsets, offsets, group, metadata=metadata))
 
     def require_free_space(self, fraction: float) -> None:
         """Make it a precondition of the commit that a part of the store remains free. This call does no I/O.
@@ -520,6 +616,7 @@ class Transaction(metaclass=AnswersHabits):
         self._is_open = False
         commit_alone = partial(self._sync.commit, timeout)
         try:
+            await self._abort_unless_written()
             if timeout is None:
                 await self._commit(commit_alone, may_try_again=True)
             else:
@@ -549,6 +646,17 @@ class Transaction(metaclass=AnswersHabits):
         if self._call_queue.is_closed:
             return  # The store is being closed, which also aborts the transaction.
         await self._call_queue.call(self._sync.close)
+
+
+async def _result_of(result: Any) -> Any:
+    """Return the result of a call, or raise its error."""
+    if isinstance(result, SendFailure):
+        result.raise_in_task()
+    return result
+
+
+async def _queued_result_of(queued_write: Future[Any]) -> Any:
+    return await _result_of(await outcome(queued_write))
 
 
 def _blocking_handle(topic: Any) -> Any:

@@ -115,6 +115,10 @@ class CommitHooks(NamedTuple):
     """Called after a batch was sealed. It commits the batch, or arranges its commit."""
     wait_for_memory: Callable[[], None]
     """Returns when `buffer_memory` has room for another batch, or raises."""
+    drain_backlog: Callable[[Deadline], None] = lambda _: None
+    """Returns when all earlier sends are in batches, or raises. Only asyncio has others (`aio.backlog`)."""
+    unreported_refusals: Callable[[], list[Failure]] = list
+    """Returns the records that have reached no batch, and whose errors the program has not received."""
 
 
 class _Buffer:
@@ -817,6 +821,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _begin_transaction(self, transaction: "Transaction") -> None:
         """Refuse plain sends from now on, and commit the earlier ones, so that they precede the transaction."""
+        self._hooks.drain_backlog(Deadline(self._max_block))
         with self._queue.lock:
             self._check_open()
             if self._transaction is not None:
@@ -955,6 +960,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._flush(Deadline(timeout))
 
     def _flush(self, deadline: Deadline) -> None:
+        self._hooks.drain_backlog(deadline)
         self._seal_all()
         self._queue.flush(deadline)
 
@@ -1002,7 +1008,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _raise_unreported_failures(self) -> None:
         """Raise `DeliveryError` if records have failed, and the user has not asked their deliveries for the error."""
-        failures: list[Failure] = []
+        failures = self._hooks.unreported_refusals()
         for batch in self._queue.failed:
             failures += batch.failures()
         if not failures:

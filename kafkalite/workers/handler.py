@@ -142,6 +142,9 @@ class Handler:
 
         timeout = self._handling.timeout
         result, error, is_timed_out = await await_within(timeout, partial(function, argument, *self._state))
+        if error is None and not is_timed_out and attempt.transaction is not None:
+            # The handler need not have awaited its sends.
+            error = await attempt.transaction.for_handler._finish_writes()
 
         if blocks is not None:
             # A coroutine that has suppressed its cancellation has no exception, but has failed all the same.

@@ -27,7 +27,7 @@ class AttemptTransaction:
         self._transaction = Transaction(handle, handle.writer, store._own_topic, handle.writer_settings, self._owner)
         begin_without_block(self._transaction)
 
-        self.for_handler: object = self._transaction
+        self.for_handler: Any = self._transaction
         """The handler's argument `tx`."""
         if adapt is not None:
             self.for_handler = adapt(self._transaction)

@@ -983,7 +983,9 @@ def _async_entry(node: Any, value: Any, blocking_link: str | None) -> str:
         signature = f"{node.name}: {_unquoted(node.returns)}"
         value = value.fget
     else:
-        is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
+        # `inspect.iscoroutinefunction` is also true for the sends, whose return type already is a coroutine.
+        flags = getattr(value, "__func__", value).__code__.co_flags
+        is_async = bool(flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR))
         signature = ("async " if is_async else "") + _signature(node.name, node)
     text = _docstring(value)
     if blocking_link:

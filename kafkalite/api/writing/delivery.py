@@ -51,6 +51,10 @@ class Pending(Protocol):
     def is_done(self) -> bool:
         """Whether a delivery has nothing more to wait for."""
 
+    @property
+    def error(self) -> BaseException | None:
+        """The first error, if any. Reading it does not report the failure."""
+
     def wait(self, deadline: Deadline) -> None:
         """Commit now. Return when the work is done, or when the deadline passes."""
 
@@ -434,8 +438,9 @@ class PendingBatch:
     def when_done(self, call: Callable[[], None]) -> None:
         with _outcome_lock:
             if not self.is_done:
-                earlier_waiters = self._waiters or ()
-                self._waiters = [*earlier_waiters, call]
+                if self._waiters is None:
+                    self._waiters = []
+                self._waiters.append(call)
                 return
         call()
 
@@ -637,6 +642,10 @@ class PendingGroup:
         for batch in self.unstored_batches():
             if not batch.is_done:
                 batch.wait(deadline)
+
+    @property
+    def error(self) -> BaseException | None:
+        return next((batch.error for batch in self.failed_batches()), None)
 
     def error_of(self, _token: None) -> BaseException | None:
         """Return the error of the first failed batch, if there is one. It reports the failures of all batches."""

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, cast
 
 from kafkalite.errors import DeserializationError, SerializationError, TopicSettingsError
 from kafkalite.formats.serde.base import BatchSerde, brief, failed_read
-from kafkalite.formats.serde.plain import IntSerde, StrSerde, UuidSerde
+from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.spec import OptionalSerde, resolve
 from kafkalite.formats.serde.typed import JSON, MSGPACK, TypedSerde
 
@@ -38,9 +38,19 @@ _EXPECTED_TEXT: Final = {
 }
 
 
+class SerializedSerde(BytesSerde[bytes | None]):
+    """Writes the bytes that another serde has produced, and has the format of that one."""
+
+    __slots__ = ("inner",)
+
+    def __init__(self, inner: BatchSerde[Any]) -> None:
+        super().__init__(is_identity=True)
+        self.inner = inner
+
+
 def format_of(serde: BatchSerde[Any]) -> str:
     """Return the format that a serde writes."""
-    if isinstance(serde, OptionalSerde):
+    if isinstance(serde, OptionalSerde | SerializedSerde):
         return format_of(serde.inner)
     if isinstance(serde, TypedSerde):
         return serde.format

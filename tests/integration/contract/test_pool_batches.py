@@ -196,6 +196,16 @@ def test_a_record_whose_transaction_can_never_commit_fails_alone(store: kafkalit
     assert "OffsetConflictError" in reasons[b"conflict"]
 
 
+@only("file", "served")
+def test_a_send_without_await_is_committed_or_fails_its_record(store: kafkalite.Store) -> None:
+    group = group_of(store, [b"a", b"bad", b"b"])
+
+    group.run(handlers.copy_without_await, transactional=True, **BURST | {"retries": 0})
+
+    assert stored(store, "out") == [b"a", b"b"]
+    assert "UnknownPartitionError" in letters(store)[b"bad"]
+
+
 @only("file")
 def test_max_jobs_counts_the_calls_in_a_transaction(store: kafkalite.Store) -> None:
     group_of(store, numbers(5)).run(handlers.copy, transactional=True, max_jobs=3, **BURST)

@@ -118,6 +118,10 @@ async def copy_async(record: Any, *, tx: Any) -> None:
     await act_async(record)
 
 
+async def copy_without_await(record: Any, *, tx: Any) -> None:
+    tx.send("out", record.value, partition=99 if record.value == b"bad" else 0)
+
+
 def copy_batch(records: Any, *, tx: Any) -> None:
     tx.send_many("out", records.values, partition=0)
     load(records)

@@ -2,9 +2,10 @@
 
 import asyncio
 import errno
+import operator
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 
 from kafkalite import KafkaTimeoutError, OffsetConflictError, StoreFullError, aio
 from kafkalite.api.store import engine_of
+from kafkalite.common.unstored_sends import temporary_barrier, unstored_sends
 from kafkalite.errors import (
     ClosedError,
     ConfigError,
@@ -366,11 +368,12 @@ async def test_buffer_that_stays_full_raises_and_sends_nothing(path: Path) -> No
 @in_loop
 async def test_canceled_send_is_still_committed(path: Path) -> None:
     async with opened(path) as (store, topic), store.producer() as producer:
-        works = producer.send(topic, b"1"), producer.send_many(topic, [b"2"]), topic.append(b"3")
-        tasks = [asyncio.create_task(work) for work in works]
-        await turns(1)
-        for task in tasks:
-            task.cancel()
+        with held("flush"):
+            works = producer.send(topic, b"1"), producer.send_many(topic, [b"2"]), topic.append(b"3")
+            tasks = [asyncio.create_task(work) for work in works]
+            await turns(1)
+            for task in tasks:
+                task.cancel()
         errors = await asyncio.gather(*tasks, return_exceptions=True)
         assert [type(error) for error in errors] == [asyncio.CancelledError] * 3
         await producer.flush()
@@ -414,7 +417,7 @@ async def test_a_cancelled_send_whose_commit_failed_is_reported_by_close(path: P
     async with opened(path) as (store, topic):
         producer = store.producer(linger_ms=AN_HOUR)
         task = asyncio.create_task(producer.send(topic, b"1"))
-        kept = asyncio.create_task(producer.send(topic, b"2"))
+        kept = asyncio.gather(asyncio.create_task(producer.send(topic, b"2")))
         await turns(1)
         task.cancel()
         await store.delete_topic("t")
@@ -469,23 +472,46 @@ async def test_flush_commits_lingering_batches_and_honors_its_timeout(path: Path
 
 
 @in_loop
-@pytest.mark.parametrize("waits_for_a_lookup", [False, True])
-async def test_a_commit_stores_the_send_of_a_task_that_has_started(
-    path: Path, waits_for_a_lookup: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("is_index_busy", [False, True])
+async def test_a_commit_stores_the_send_of_a_task(path: Path, is_index_busy: bool) -> None:
     async with opened(path) as (store, source), store.producer(linger_ms=AN_HOUR) as producer:
         output = await store.topic("out")
         await source.append(b"x")
-        if waits_for_a_lookup:
-            monkeypatch.setattr(producer, "_can_add_now", lambda: False)
 
         async with store.consumer_group("stage", source) as group:
             (record,) = await group.poll(60)
-            async with producer._lookup_lock:
+            with held_by_thread(engine_of(store._sync).index.reading) if is_index_busy else nullcontext():
                 sending = asyncio.create_task(producer.send(output, record.value))
-                committing = asyncio.create_task(group.commit())
-                await asyncio.wait([committing], timeout=0.05)  # a commit that ignored the send would finish here
-            await committing
+            await group.commit()
 
             assert await output.end_offsets() == {0: 1}
             await sending
+
+
+@in_loop
+@pytest.mark.parametrize("method", ["send", "send_many"])
+async def test_a_send_that_waits_for_memory_holds_back_progress_from_its_call(path: Path, method: str) -> None:
+    async with opened(path) as (store, topic), store.producer(buffer_memory=1000, batch_size=1) as producer:
+        with held("flush"), temporary_barrier("the test") as barrier:
+            first = producer.send(topic, bytes(1000))
+            number_before = unstored_sends.last_number
+            second = getattr(producer, method)(topic, b"2" if method == "send" else [b"2"])
+
+            assert unstored_sends.last_number == number_before + 1
+            assert barrier.holds_back(unstored_sends.last_number)
+        await asyncio.gather(first, second)
+
+        assert not unstored_sends.numbers
+
+
+@in_loop
+async def test_send_many_takes_no_more_than_fits_in_the_buffer(path: Path) -> None:
+    remaining = iter([bytes(10_000)] * 100)
+    async with opened(path) as (store, topic), store.producer(buffer_memory=100_000) as producer:
+        with held("flush") as gate:
+            sending = producer.send_many(topic, remaining)
+            await soon(gate.reached.is_set)
+            await turns(100)
+
+            assert operator.length_hint(remaining) >= 85
+        assert await sending == {0: range(100)}

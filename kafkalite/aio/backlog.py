@@ -1,0 +1,500 @@
+"""The *backlog* of an asyncio producer: the sends that were called, but could not join their batches at once.
+
+That happens if `buffer_memory` is full, the index is busy, the store is remote, the caller is another thread, or an
+earlier send is in the backlog. Each call then gets a *place*, which fixes its order, and holds back the groups of this
+process until its records are stored. The batches cannot do that alone, because they may be opened much later.
+
+A place has *parts*: calls of the blocking producer, with serialized records. A thread makes them, place by place, so it
+does not matter if the loop is blocked or has stopped. `send` has one part. `send_many` is a *stream*, which adds a part
+for each chunk of its iterables, whenever the previous one has joined its batches. Its place is *open* until then.
+"""
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from kafkalite import interrupts
+from kafkalite.aio.serializing import ChunkReader, LazyReader
+from kafkalite.aio.task_sends import SendFailure
+from kafkalite.api import producer as sync
+from kafkalite.api.writing.commit_queue import RETRY_SECONDS
+from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
+from kafkalite.common.unstored_sends import POLL_SECONDS, unstored_sends
+from kafkalite.errors import KafkaTimeoutError
+from kafkalite.model import Record
+from kafkalite.system import clock, lifecycle
+from kafkalite.system.background import BackgroundThread
+from kafkalite.system.clock import Deadline
+from kafkalite.system.loop.threads import call_in_loop
+
+MEMORY_POLL_SECONDS: Final = 0.1
+"""How often the backlog's thread checks for memory, even if nothing woke it."""
+
+
+class BufferFull(Exception):  # noqa: N818  (a signal, not an error)
+    """Raised where the blocking producer would wait because `buffer_memory` is full, so that the loop never does."""
+
+
+class ProducerFailure(SendFailure):
+    """The first error of a producer's call, and all of its failed records."""
+
+    def __init__(self, error: BaseException, on_taken: Callable[[Any], None]) -> None:
+        super().__init__(error, on_taken)
+        self.deliveries: list[Delivery[Any]] = []
+        """The deliveries whose commits have failed."""
+        self.refused: list[Failure] = []
+        """The records that have reached no batch."""
+
+    def mark_reported(self) -> None:
+        """Keep `close` from raising the errors of the batches again."""
+        for delivery in self.deliveries:
+            delivery._pending.error_of(delivery._token)
+
+
+class Call:
+    """One call of `send` or `send_many`, and its outcome."""
+
+    def __init__(self, topic: object, lock: "threading.RLock") -> None:
+        self.topic_name = str(getattr(topic, "name", topic))
+        self._lock = lock
+        self._callbacks: list[Callable[[], None]] = []
+        self.is_done = False
+        self.stream: Stream | None = None
+        """The stream of a `send_many`, until it ends."""
+        self.unfinished_places = 0
+        self.results: list[Any] = []
+        """The result of each stored part, in order."""
+        self.failure: ProducerFailure | None = None
+        self.is_canceled = False
+        self.is_refused = False
+        """Whether the blocking producer has refused a part."""
+
+    def when_done(self, callback: Callable[[], None]) -> None:
+        """Run a function in the thread that completes the call, or at once if it is done."""
+        with self._lock:
+            if self.is_done:
+                callback()
+            else:
+                self._callbacks.append(callback)
+
+    def finish_place(self) -> None:
+        """Count a place that has its outcome. The caller holds the backlog's lock."""
+        self.unfinished_places -= 1
+        if not self.unfinished_places:
+            self.is_done = True
+            while self._callbacks:
+                callback = self._callbacks.pop()
+                callback()
+
+    def cancel(self) -> None:
+        """Take no more records from iterables that may never end."""
+        self.is_canceled = True
+
+
+class _Part(NamedTuple):
+    add: Callable[[], Delivery[Any]]
+    deadline: Deadline
+    """When the part fails if there is still no memory for it."""
+
+
+class Place:
+    """A call's position in the backlog. It implements `Send` and `FailedSend` of `common.unstored_sends`."""
+
+    def __init__(self, backlog: "Backlog", call: Call, key: Any, value: Any) -> None:
+        """`key` and `value` are those of `send`: serialized, unless that has failed. A stream has None."""
+        self._backlog = backlog
+        self.backend = backlog.producer._backend
+        self.call = call
+        self.key = key
+        self.value = value
+        self.is_stream = call.stream is not None
+        self.is_open = True
+        self.is_queued = True
+        self.parts: list[_Part] = []
+        self.pending_deliveries = 0
+
+    @property
+    def destination(self) -> str:
+        return f"topic {self.call.topic_name!r} of {self.backend.location}"
+
+    def is_abandoned(self) -> bool:
+        return not self.backend.is_open
+
+    def stop_lingering(self) -> None:
+        """Do nothing: `wait` seals the batches, which may not exist yet."""
+
+    def wait(self, deadline: Deadline) -> None:
+        self._backlog.advance(self, deadline)
+
+    def is_error_taken(self) -> bool:
+        assert self.call.failure is not None
+        return self.call.failure.is_taken()
+
+    def is_error_ignored(self) -> bool:
+        """Return False, because a task may still await the send."""
+        return False
+
+    def untaken_failures(self) -> list[Failure]:
+        assert self.call.failure is not None
+        return [(self.as_record(), self.call.failure.error)]
+
+    def as_record(self) -> Record[Any, Any]:
+        """Describe the send for a `DeliveryError`. Its partition and timestamp are unknown."""
+        return Record(self.call.topic_name, -1, NO_OFFSET, -1, self.key, self.value, ())
+
+
+class Backlog:
+    """The places of one producer, in order, and its failures. Any thread may use it."""
+
+    def __init__(self, producer: sync.Producer, commit_soon: Callable[[], None], can_add: Callable[[], bool]) -> None:
+        """`can_add` returns whether adding a record now would not have to wait for a lookup."""
+        self.producer = producer
+        self._commit_soon = commit_soon
+        self._can_add = can_add
+        self._reset()
+        lifecycle.reset_in_child(self._reset)
+
+    def _reset(self) -> None:
+        """Start without sends. A forked child calls this too: the parent stores those."""
+        self.places: deque[Place] = deque()
+        self.failures: dict[ProducerFailure, None] = {}
+        """The failures that the program has not taken, oldest first."""
+        self._lock = threading.RLock()
+        """Guards the places and their calls. Its holder never calls the blocking producer."""
+        self._advanced = threading.Condition(self._lock)
+        self._memory_freed = threading.Event()
+        self._thread = BackgroundThread("kafkalite-backlog")
+        self._is_adding = False
+        """Whether a thread is adding parts to batches, or is about to."""
+
+    # Queuing
+
+    def new_call(self, topic: object) -> Call:
+        """Return a call that has no place yet."""
+        return Call(topic, self._lock)
+
+    def add_record(self, topic: object, key: Any, value: Any, add: Callable[[], Delivery[Any]]) -> Call:
+        """Queue a call of `send`."""
+        with self._lock:
+            place = self.open_place(self.new_call(topic), key, value)
+            try:
+                self._queue_part(place, add)
+            finally:
+                self.close_place(place)
+        return place.call
+
+    def add_invalid(self, topic: object, key: Any, value: Any, error: Exception) -> Call:
+        """Register a call that has failed at once. It holds back the groups too, because nothing may ever await it."""
+        place = self.open_place(self.new_call(topic), key, value)
+        self.refuse(place, error)
+        self.close_place(place)
+        return place.call
+
+    def open_place(self, call: Call, key: Any = None, value: Any = None) -> Place:
+        """Give a call the last place. Later sends wait until it is closed."""
+        place = Place(self, call, key, value)
+        with self._lock:
+            call.unfinished_places += 1
+            self.places.append(place)
+            if self.producer._waits_for_acks:  # A send with `acks=0` holds back no group.
+                unstored_sends.add(place)
+        return place
+
+    def _queue_part(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
+        """Call `add` once it is the place's turn, and there is memory."""
+        with self._lock:
+            place.parts.append(_Part(add, Deadline(self.producer._max_block)))
+            self._start_adding()
+
+    def _start_adding(self) -> None:
+        """Start the thread if the first place has a part. The caller holds `_lock`."""
+        if not self._is_adding and self.places and self.places[0].parts:
+            self._thread.after(0, self._add_parts)
+            self._is_adding = True
+
+    def add_chunk(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
+        """Add a part of a stream. If nothing has to wait, this saves the thread's turn."""
+        is_next = self.places[0] is place and not place.parts
+        if is_next and self._can_add() and self.producer._has_memory():
+            self._add_to_batches(place, add)
+        else:
+            self._queue_part(place, add)
+
+    def close_place(self, place: Place) -> None:
+        """Let the later sends follow the parts that a place has."""
+        with self._lock:
+            place.is_open = False
+            if place.parts:
+                return
+
+            self._dequeue(place)
+            self._start_adding()
+
+    def _dequeue(self, place: Place) -> None:
+        self.places.remove(place)
+        place.is_queued = False
+        self._finish_if_complete(place)
+        self._advanced.notify_all()
+
+    # Adding parts to batches
+
+    def _add_parts(self) -> None:
+        """Add parts until the first place has none. Runs in the backlog's thread."""
+        while place := self._next_place():
+            self._add_to_batches(place, partial(self._add_with_memory, place.parts[0]))
+
+            with self._lock:
+                # The part is removed only now, so that nothing overtakes it.
+                del place.parts[0]
+                if not place.parts and not place.is_open:
+                    self._dequeue(place)
+                stream = place.call.stream
+                if stream is not None:
+                    stream.continue_soon()
+                    self._advanced.notify_all()
+
+    def _next_place(self) -> Place | None:
+        with self._lock:
+            if self.places and self.places[0].parts:
+                return self.places[0]
+            self._is_adding = False
+            return None
+
+    def _add_with_memory(self, part: _Part) -> Delivery[Any]:
+        while True:
+            if not self.producer._has_memory():
+                self._wait_for_memory(part.deadline)
+            try:
+                return part.add()
+            except BufferFull:
+                continue  # The loop has added a record at the moment when another thread queued this one.
+
+    def _wait_for_memory(self, deadline: Deadline) -> None:
+        self._memory_freed.clear()
+        while not self.producer._has_memory():
+            self.producer._check_open()
+            self._commit_soon()
+            if deadline.passed():
+                settings = self.producer.settings
+                raise KafkaTimeoutError(
+                    f"more than buffer_memory={settings['buffer_memory']} bytes still wait to be committed after "
+                    f"max_block_ms={settings['max_block_ms']}: raise one of them, or check why the store is slow"
+                )
+            self._memory_freed.wait(min(deadline.left(), MEMORY_POLL_SECONDS))
+            self._memory_freed.clear()
+
+    def on_commit(self) -> None:
+        """Wake the backlog's thread if a commit has freed the memory that it waits for."""
+        if self.places and self.producer._has_memory():
+            self._memory_freed.set()
+
+    def _add_to_batches(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
+        call = place.call
+        if call.is_refused:
+            return  # A later chunk must not follow a gap.
+        try:
+            delivery = add()
+        except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
+            interrupts.reraise()
+            call.is_refused = True
+            self.refuse(place, error)
+            return
+
+        with self._lock:
+            place.pending_deliveries += 1
+            index = len(call.results)
+            call.results.append(None)
+        delivery._pending.when_done(partial(self._on_delivered, place, index, delivery))
+
+    # Outcomes
+
+    def _on_delivered(self, place: Place, index: int, delivery: Delivery[Any]) -> None:
+        """Keep only the result of a stored part, so that the memory of its records is freed."""
+        pending = delivery._pending
+        with self._lock:
+            if pending.error is None:
+                place.call.results[index] = pending.outcome_of(delivery._token)
+            else:
+                self._failure_of(place.call, pending.error).deliveries.append(delivery)
+                if not place.is_stream:
+                    # The place holds back the groups, which would otherwise report the record twice.
+                    pending.take_error(delivery._token)
+            place.pending_deliveries -= 1
+            self._finish_if_complete(place)
+
+    def refuse(self, place: Place, error: BaseException) -> None:
+        """Fail a call, some of whose records reach no batch."""
+        with self._lock:
+            self._failure_of(place.call, error).refused.append((place.as_record(), error))
+
+    def _failure_of(self, call: Call, error: BaseException) -> ProducerFailure:
+        if call.failure is None:
+            call.failure = self.new_failure(error)
+        return call.failure
+
+    def new_failure(self, error: BaseException) -> ProducerFailure:
+        """Return a failure that `close` and the groups report, unless the program receives its error."""
+        failure = ProducerFailure(error, self._forget_failure)
+        self.failures[failure] = None
+        return failure
+
+    def _forget_failure(self, failure: ProducerFailure) -> None:
+        failure.mark_reported()
+        self.failures.pop(failure, None)
+        for delivery in failure.deliveries:
+            delivery._pending.take_error(delivery._token)
+        unstored_sends.alert_members()
+
+    def unreported_refusals(self) -> list[Failure]:
+        """Return the refused records that `close` must report, and exempt the received errors of batches from that."""
+        refused: list[Failure] = []
+        for failure in list(self.failures):
+            if failure.is_received():
+                failure.mark_reported()
+            else:
+                refused += failure.refused
+        return refused
+
+    def _finish_if_complete(self, place: Place) -> None:
+        """Publish a place's outcome if it has one. The caller holds `_lock`."""
+        if place.is_queued or place.pending_deliveries:
+            return
+
+        # Groups learn the outcome first: a task that sees it may ask its group for the next record at once.
+        call = place.call
+        if call.failure is None:
+            unstored_sends.remove([place])
+        else:
+            unstored_sends.fail(place)
+        call.finish_place()
+
+    # Waiting, in any thread
+
+    def advance(self, place: Place, deadline: Deadline) -> None:
+        """Work on storing a place's records, or wait a moment. The loop and its threads may be unable to help."""
+        self._wait_while_queued(place)
+        if not place.is_queued or not self.producer._has_memory():
+            self.producer._seal_all()
+            error = self.producer._commit(deadline)
+            self.on_commit()
+            if error is not None:
+                clock.sleep(min(RETRY_SECONDS, deadline.left()))
+
+    def _wait_while_queued(self, place: Place) -> None:
+        with self._lock:
+            if not place.is_queued:
+                return
+            first_place = self.places[0]
+            stream = first_place.call.stream
+            if stream is None or first_place.parts or not stream.depends_on_this_thread():
+                self._advanced.wait(POLL_SECONDS)
+                return
+        stream.continue_here()
+
+    def drain(self, deadline: Deadline) -> None:
+        """Wait until the sends that were called so far are in batches, or have failed."""
+        with self._lock:
+            places = list(self.places)
+
+        for place in places:
+            while place.is_queued:
+                self._wait_while_queued(place)
+                if place.is_queued and not self.producer._has_memory():
+                    self.advance(place, deadline)
+                if place.is_queued and deadline.passed():
+                    raise KafkaTimeoutError(
+                        f"a send to {place.destination} was not committed in the time allowed, and may still be: allow "
+                        "more time, or check why the store is slow"
+                    )
+
+
+class Stream:
+    """Feeds the chunks of one `send_many` to the backlog. The loop runs its iterables, which may need that thread."""
+
+    def __init__(self, backlog: Backlog, call: Call, reader: ChunkReader, send: Callable[..., Delivery[Any]]) -> None:
+        """`send` takes the columns of a chunk as keyword arguments."""
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._backlog = backlog
+        self._call = call
+        self._reader = reader
+        self._send = send
+        self._context = copy_context()
+        self._lock = threading.Lock()
+        """Held by the thread that takes a chunk."""
+        self._taking_thread: int | None = None
+
+    def start(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        """Take a place and the first chunk, and leave the other chunks to a loop."""
+        self.loop = loop
+        with self._lock:
+            self._call.stream = self
+            self._place = self._backlog.open_place(self._call)
+        self._continue()
+
+    def continue_soon(self) -> None:
+        """Have the loop take the next chunk."""
+        if self.loop is not None:
+            call_in_loop(self.loop, self._continue)
+
+    def depends_on_this_thread(self) -> bool:
+        """Return whether the stream would stand still while the calling thread waits."""
+        if self._taking_thread is not None:
+            return self._taking_thread == threading.get_ident()
+        return self.loop is None or not self.loop.is_running() or self.loop is asyncio._get_running_loop()
+
+    def continue_here(self) -> None:
+        """Take the next chunk. If the iterables themselves are waiting, move the rest to a new place."""
+        if self._taking_thread != threading.get_ident():
+            self._continue()
+            return
+
+        self._send_chunk()
+        earlier_place = self._place
+        self._place = self._backlog.open_place(self._call)
+        self._backlog.close_place(earlier_place)
+
+    def _continue(self) -> None:
+        with self._lock:
+            if self._call.stream is None or self._place.parts:
+                return
+
+            has_more = False
+            try:
+                self._taking_thread = threading.get_ident()
+                if self._may_continue():
+                    self._context.run(self._take_chunk)
+                    has_more = not self._reader.is_exhausted
+            except BaseException as error:
+                self._backlog.refuse(self._place, error)
+                if not isinstance(error, Exception):
+                    raise
+                interrupts.reraise()
+            finally:
+                self._taking_thread = None
+                if not has_more:
+                    self._call.stream = None
+                    self._backlog.close_place(self._place)
+
+        if has_more and not self._place.parts:
+            self.continue_soon()
+
+    def _may_continue(self) -> bool:
+        if isinstance(self._reader, LazyReader):
+            # The iterables may never end, and failed records stay in memory.
+            return not self._call.is_canceled and self._call.failure is None
+        return not self._call.is_refused
+
+    def _take_chunk(self) -> None:
+        try:
+            self._reader.fill_chunk()
+        finally:
+            # Even after an error, a group may have confirmed the input of the records that were taken.
+            self._send_chunk()
+
+    def _send_chunk(self) -> None:
+        chunk = self._reader.pop_chunk()
+        self._backlog.add_chunk(self._place, partial(self._context.copy().run, self._send, **chunk))

@@ -1,0 +1,60 @@
+"""A process ends after it has called asyncio sends, which nothing has awaited."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import kafkalite
+
+CRASHING_STAGE = """
+import asyncio, os, sys
+from kafkalite import aio
+
+async def main():
+    async with aio.connect(sys.argv[1]) as store, store.producer() as producer:
+        async with store.consumer_group("stage", "in") as group:
+            tasks = []
+            async for record in group.records(until="end"):
+                if record.offset == 50:
+                    os._exit(0)
+                tasks.append(asyncio.create_task(producer.send("out", record.value)))
+
+asyncio.run(main())
+"""
+
+UNCLOSED_PRODUCER = """
+import asyncio, sys
+from kafkalite import aio
+
+async def main():
+    store = await aio.connect(sys.argv[1])
+    producer = store.producer(buffer_memory=10_000)
+    producer.send_many("out", (bytes(100) for _ in range(2000)))
+    producer.send("out", b"last")
+
+asyncio.run(main())
+"""
+
+
+def test_a_crash_loses_no_input_of_a_send_in_a_task(tmp_path: Path) -> None:
+    path = tmp_path / "store.klite"
+    inputs = [b"%d" % number for number in range(100)]
+    with kafkalite.connect(path) as store:
+        store.topic("in").append_many(inputs)
+        output = store.topic("out")
+
+        subprocess.run([sys.executable, "-c", CRASHING_STAGE, path], check=True, timeout=60)
+
+        with store.consumer_group("stage", "in") as group:
+            records = [*output.read(), *group.records(until="end")]
+    assert {record.value for record in records} == set(inputs)
+
+
+def test_a_normal_exit_stores_the_called_sends(tmp_path: Path) -> None:
+    path = tmp_path / "store.klite"
+    with kafkalite.connect(path) as store:
+        output = store.topic("out")
+
+        subprocess.run([sys.executable, "-c", UNCLOSED_PRODUCER, path], check=True, timeout=60)
+
+        assert output.end_offsets() == {0: 2001}
