@@ -301,7 +301,7 @@ class PendingBatch:
         self.size = 0
         self.has_headers = False
         self.is_scheduled = False
-        self._indexes_by_token_id: dict[int, int] | None = None
+        self._indexes_by_token_id: dict[int, int] = {}
 
         # The commit
         self.is_sealed = False
@@ -383,10 +383,13 @@ class PendingBatch:
 
     def index_of(self, token: object) -> int:
         """Return a record's index in the batch."""
-        if self._indexes_by_token_id is None:
-            row_tokens = self.rows[_TOKEN::ROW]
-            self._indexes_by_token_id = {id(row_token): index for index, row_token in enumerate(row_tokens)}
-        return self._indexes_by_token_id[id(token)]
+        indexes = self._indexes_by_token_id
+        if id(token) not in indexes:
+            # With `acks=0`, a record has its result while its batch is still open, so more rows may follow.
+            known_count = len(indexes)
+            new_tokens = self.rows[known_count * ROW + _TOKEN :: ROW]
+            indexes.update(zip(map(id, new_tokens), itertools.count(known_count)))
+        return indexes[id(token)]
 
     def wait(self, deadline: Deadline) -> None:
         self._deliver(self, deadline)

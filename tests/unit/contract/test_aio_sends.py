@@ -64,6 +64,14 @@ async def test_the_calls_fix_the_order_however_they_are_awaited(target: str) -> 
 
 
 @in_loop
+async def test_several_sends_without_acknowledgements_have_results(target: str) -> None:
+    async with opened(target) as (store, topic), store.producer(acks=0, linger_ms=AN_HOUR) as producer:
+        sent = [await producer.send(topic, number, timestamp_ms=number) for number in (1, 2, 3)]
+
+    assert [metadata.timestamp_ms for metadata in sent] == [1, 2, 3]
+
+
+@in_loop
 async def test_sends_beyond_the_buffer_keep_their_order(target: str) -> None:
     async with opened(target, bytes) as (store, _), store.producer(buffer_memory=10_000, batch_size=1000) as producer:
         sent = await asyncio.gather(*(producer.send("out", bytes(500)) for _ in range(200)))
