@@ -165,7 +165,6 @@ class Backlog:
         """The failures that the program has not taken, oldest first."""
         self._lock = threading.RLock()
         """Guards the places and their calls. Its holder never calls the blocking producer."""
-        self._advanced = threading.Condition(self._lock)
         self._memory_freed = threading.Event()
         self._thread = BackgroundThread("kafkalite-backlog")
         self._is_adding = False
@@ -238,7 +237,6 @@ class Backlog:
         self.places.remove(place)
         place.is_queued = False
         self._finish_if_complete(place)
-        self._advanced.notify_all()
 
     # Adding parts to batches
 
@@ -255,7 +253,6 @@ class Backlog:
                 stream = place.call.stream
                 if stream is not None:
                     stream.continue_soon()
-                    self._advanced.notify_all()
 
     def _next_place(self) -> Place | None:
         with self._lock:
@@ -390,10 +387,15 @@ class Backlog:
                 return
             first_place = self.places[0]
             stream = first_place.call.stream
-            if stream is None or first_place.parts or not stream.depends_on_this_thread():
-                self._advanced.wait(POLL_SECONDS)
-                return
-        stream.continue_here()
+            needs_chunk = not first_place.parts
+
+        if stream is not None and needs_chunk and stream.depends_on_this_thread():
+            stream.continue_here()
+        elif needs_chunk:
+            clock.sleep(POLL_SECONDS)
+        else:
+            # If Python has refused to start the thread, as it does at exit, this does the thread's work.
+            self._thread.finish(POLL_SECONDS)
 
     def drain(self, deadline: Deadline) -> None:
         """Wait until the sends that were called so far are in batches, or have failed."""
@@ -422,7 +424,9 @@ class Stream:
         self._call = call
         self._reader = reader
         self._send = send
-        self._context = copy_context()
+        # The contexts are separate, so that a transaction inside the iterables does not enclose the earlier items.
+        self._reading_context = copy_context()
+        self._sending_context = copy_context()
         self._lock = threading.Lock()
         """Held by the thread that takes a chunk."""
         self._taking_thread: int | None = None
@@ -466,7 +470,7 @@ class Stream:
             try:
                 self._taking_thread = threading.get_ident()
                 if self._may_continue():
-                    self._context.run(self._take_chunk)
+                    self._reading_context.run(self._take_chunk)
                     has_more = not self._reader.is_exhausted
             except BaseException as error:
                 self._backlog.refuse(self._place, error)
@@ -497,4 +501,4 @@ class Stream:
 
     def _send_chunk(self) -> None:
         chunk = self._reader.pop_chunk()
-        self._backlog.add_chunk(self._place, partial(self._context.copy().run, self._send, **chunk))
+        self._backlog.add_chunk(self._place, partial(self._sending_context.copy().run, self._send, **chunk))

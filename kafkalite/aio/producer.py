@@ -151,9 +151,12 @@ class _CommitScheduler:
 
         try:
             self._context.threads.start(self._commit_while_requested)
-        except (ClosedError, RuntimeError):
-            # The store is being closed or the interpreter is exiting, which commits the remaining batches.
+        except ClosedError:
+            # The store is being closed, which commits the remaining batches.
             self._is_committing = False
+        except RuntimeError:
+            # Thread pools accept no work while the interpreter exits, but the backlog may still need memory.
+            self._commit_while_requested()
 
     def _commit_while_requested(self) -> None:
         """Commit until no request is left. Runs in a thread."""
@@ -297,7 +300,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
-            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            TransactionStateError: The call is inside a transaction of this store, or the producer has an open
+                transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             StoreFullError: The disk is full.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
@@ -322,6 +326,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                     return OptionalWait(self._wait_for_record, delivery)
                 except BufferFull:
                     pass
+
+            self._refuse_in_transaction("send")
             record = serialize_record(handle, {"value": value, "key": key, "headers": headers})
         except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
             interrupts.reraise()
@@ -338,6 +344,11 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         )
         call = self._backlog.add_record(topic, record["key"], record["value"], in_this_context(add))
         return OptionalWait(self._wait_for_call, call)
+
+    def _refuse_in_transaction(self, method: str) -> None:
+        """Check now, because the transaction may have ended by the time that the backlog sends the records."""
+        self._sync._refuse_enclosed(method)
+        self._sync._refuse_transactional()
 
     def _refuse(self, error: Exception, topic: object, key: Any = None, value: Any = None) -> Coroutine[Any, Any, Any]:
         """Return the outcome of a call that has failed at once."""
@@ -409,7 +420,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             UnknownTopicError: The topic does not exist.
-            TransactionStateError: The producer has an open transaction or a `transactional_id`.
+            TransactionStateError: The call is inside a transaction of this store, or the producer has an open
+                transaction or a `transactional_id`.
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             StoreFullError: The disk is full.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
@@ -421,6 +433,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         try:
             self._check_open()
             handle = handle_of(topic)
+            self._refuse_in_transaction("send_many")
             due_ms = due_time(delay, deliver_at, self._sync._writer)
             reader = chunk_reader(handle, (values, keys, headers, timestamps_ms), STREAM_RECORDS, chunk_bytes)
         except Exception as error:  # noqa: BLE001  (raised where the send is awaited)

@@ -445,6 +445,9 @@ class Transaction(metaclass=AnswersHabits):
             missing_ok: Whether to commit even if the record was delivered or canceled first. By default, the commit
                 then raises `NotScheduledError`, and stores nothing.
 
+        Returns:
+            A coroutine that waits until the transaction has the cancellation, and raises the errors.
+
         Raises:
             TransactionStateError: The transaction is not open.
             ConfigError: `schedule_id` is not a schedule id.
@@ -556,6 +559,9 @@ class Transaction(metaclass=AnswersHabits):
             offsets: The next offset to read, by partition.
             group: The consumer's group id, member id and epoch.
             metadata: Strings to store with the offsets, by partition.
+
+        Returns:
+            A coroutine that waits until the transaction has the offsets, and raises the errors.
 
         Raises:
             FencedMemberError: The member has left the group. The commit can also raise this.

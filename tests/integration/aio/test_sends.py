@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import kafkalite
 
 CRASHING_STAGE = """
@@ -50,11 +52,13 @@ def test_a_crash_loses_no_input_of_a_send_in_a_task(tmp_path: Path) -> None:
     assert {record.value for record in records} == set(inputs)
 
 
-def test_a_normal_exit_stores_the_called_sends(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_served", [False, True])
+def test_a_normal_exit_stores_the_called_sends(tmp_path: Path, is_served: bool) -> None:
     path = tmp_path / "store.klite"
-    with kafkalite.connect(path) as store:
+    with kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
         output = store.topic("out")
+        target = f"kafka://{server.bootstrap}" if is_served else path
 
-        subprocess.run([sys.executable, "-c", UNCLOSED_PRODUCER, path], check=True, timeout=60)
+        subprocess.run([sys.executable, "-c", UNCLOSED_PRODUCER, target], check=True, timeout=60)
 
         assert output.end_offsets() == {0: 2001}

@@ -11,7 +11,13 @@ import pytest
 import kafkalite
 from kafkalite import aio
 from kafkalite.common import unstored_sends
-from kafkalite.errors import DeliveryError, SerializationError, UnknownPartitionError, UnknownTopicError
+from kafkalite.errors import (
+    DeliveryError,
+    SerializationError,
+    TransactionStateError,
+    UnknownPartitionError,
+    UnknownTopicError,
+)
 from tests.unit.aio.kit import in_loop, values
 from tests.unit.contract.kit import only
 
@@ -265,6 +271,17 @@ async def test_gathered_errors_let_the_group_continue(target: str, kind: str) ->
 
 
 # Transactions
+
+
+@in_loop
+async def test_a_send_inside_a_transaction_is_refused_even_if_it_is_awaited_later(target: str) -> None:
+    async with opened(target) as (store, topic), store.producer() as producer:
+        producer.send_many(topic, iter(range(5000)))
+        async with store.transaction():
+            sends = [producer.send(topic, -1), producer.send_many(topic, [-1])]
+        errors = await asyncio.gather(*sends, return_exceptions=True)
+
+    assert list(map(type, errors)) == [TransactionStateError] * 2
 
 
 @in_loop
