@@ -1239,7 +1239,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Raises:
             WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
-                raised an exception, or the handler returned an awaitable.
+                raised an exception, or the handler returned work that has not run, such as a coroutine or a generator.
             ConfigError: An argument is invalid, or the handler is not importable or has the wrong parameters. Also for
                 `enable_auto_commit=False` without `transactional`, and `isolation_level="read_uncommitted"` with it.
             ConcurrentUseError: This member is already in use.
@@ -1360,7 +1360,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Raises:
             WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
-                raised an exception, or the handler returned an awaitable.
+                raised an exception, or the handler returned work that has not run, such as a coroutine or a generator.
             ConfigError: An argument is invalid, or the handler is not importable or has the wrong parameters. Also for
                 `enable_auto_commit=False` without `transactional`, and `isolation_level="read_uncommitted"` with it.
             ConcurrentUseError: This member is already in use.

@@ -549,7 +549,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
                 `<group>.dead-letters`.
             ConcurrentUseError: The group is used in a `with` block.
             UnknownTopicError: The dead letter topic does not exist.
-            WorkerError: Workers cannot start, the lifespan raised an exception, or the handler returned an awaitable.
+            WorkerError: Workers cannot start, the lifespan raised an exception, or the handler returned work that has
+                not run, such as a coroutine or a generator.
             UnsupportedError: The store is an Apache Kafka cluster.
             SystemExit: With until="end", SIGTERM stopped the pool before the end. Ctrl-C raises `KeyboardInterrupt`.
         """

@@ -18,16 +18,19 @@ from kafkalite.system import clock
 from kafkalite.workers.failures import AttemptFailure, failure_of
 from kafkalite.workers.memory import Seat
 from kafkalite.workers.messages import Turn
+from kafkalite.workers.returned_work import ReturnedWork
 from kafkalite.workers.transactions import AttemptTransaction
 
 
 class Outcome(Enum):
-    """How an attempt ended, unless it was with an `AttemptFailure`."""
+    """How an attempt ended, unless it was with an `AttemptFailure` or `ReturnedWork`."""
 
     HANDLED = "the handler returned"
-    NOT_AWAITED = "the handler returned work that nobody awaits"
     RECALLED = "the supervisor took the record back before the handler was called"
     ABANDONED = "the process is exiting"
+
+
+AnyOutcome = Outcome | AttemptFailure | ReturnedWork
 
 
 @dataclass(slots=True, eq=False)
@@ -52,7 +55,7 @@ class Attempt:
     seat: Seat = field(init=False)
     handled_count: int = 0
     """The number of records for which the handler has returned."""
-    outcome: Outcome | AttemptFailure | None = None
+    outcome: AnyOutcome | None = None
     """None until the attempt has ended. An overdue attempt never does."""
     error: BaseException | None = None
     """The exception behind a failure. It keeps the handler's objects alive, so it is dropped once it is reported."""

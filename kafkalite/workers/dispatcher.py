@@ -23,6 +23,7 @@ from kafkalite.workers.handler import Handler
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Ended, Job, MaxJobsReached, Ready, TurnEnded
 from kafkalite.workers.reporting import fail_pool, stand_in
+from kafkalite.workers.returned_work import ReturnedWork
 from kafkalite.workers.time_limits import describe_hang
 from kafkalite.workers.work import POLL_SECONDS, Work
 
@@ -241,11 +242,10 @@ class Dispatcher:
         else:
             self.work.put_back(attempt)
 
-        if outcome is Outcome.NOT_AWAITED:
+        if isinstance(outcome, ReturnedWork):
             text = (
-                f"the handler returned an awaitable for {self._job.handling.name(attempt.first_record)}, so its work "
-                "was not done: define the handler, and any decorator's wrapper, with `async def`, and await the call "
-                "there"
+                f"the handler returned {outcome.kind} for {self._job.handling.name(attempt.first_record)}, so its work "
+                f"was not done: {outcome.advice}. If there is nothing left to do, return None"
             )
             fail_pool(self._link, text, stand_in(text))
 

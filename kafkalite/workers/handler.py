@@ -8,7 +8,6 @@ a time limit for which the supervisor kills the worker.
 
 import asyncio
 import contextvars
-import inspect
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -20,10 +19,11 @@ from kafkalite.common.interception import Interception
 from kafkalite.model import Record
 from kafkalite.system import clock
 from kafkalite.workers import recall
-from kafkalite.workers.attempt import Attempt, Outcome
+from kafkalite.workers.attempt import AnyOutcome, Attempt, Outcome
 from kafkalite.workers.failures import AttemptFailure, failure_with_stack
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job
+from kafkalite.workers.returned_work import discard_returned_work
 from kafkalite.workers.time_limits import Overdue, await_within, current_attempt
 
 TRANSACTION_MS: Final = 100
@@ -79,15 +79,15 @@ class Handler:
         function = self._function(attempt)
         context = self.new_context(attempt)
 
-        outcome: Outcome | AttemptFailure = Outcome.HANDLED
+        outcome: AnyOutcome = Outcome.HANDLED
         try:
             for argument in self._arguments(attempt):
                 if interception.installed and self._handling.is_intercepted:
                     result = context.copy().run(self._call_intercepted, attempt, function, argument)
                 else:
                     result = context.copy().run(function, argument, *self._state)
-                if result is not None and inspect.isawaitable(result):
-                    outcome = _not_awaited(result)
+                if result is not None and (work := discard_returned_work(result)):
+                    outcome = work
                     break
         except (Exception, Overdue) as error:  # noqa: BLE001  (a handler may raise anything)
             outcome = attempt.failure_of(error)
@@ -118,7 +118,7 @@ class Handler:
             return
         function = self._function(attempt)
 
-        outcome: Outcome | AttemptFailure = Outcome.HANDLED
+        outcome: AnyOutcome = Outcome.HANDLED
         for argument in self._arguments(attempt):
             call = self._call_async(attempt, function, argument)
             if attempt.transaction is None:
@@ -133,7 +133,7 @@ class Handler:
             outcome = Outcome.ABANDONED
         self.end(attempt, outcome)
 
-    async def _call_async(self, attempt: Attempt, function: Any, argument: object) -> Outcome | AttemptFailure:
+    async def _call_async(self, attempt: Attempt, function: Any, argument: object) -> AnyOutcome:
         """Await one call within `job_timeout`, and return its outcome. Only an exit like `SystemExit` is raised."""
         blocks = None
         if interception.installed and self._handling.is_intercepted:
@@ -162,8 +162,8 @@ class Handler:
             return attempt.failure_of(error)._replace(text=text, is_deferred=False)
         if error is not None:
             return attempt.failure_of(error)
-        if inspect.iscoroutine(result):
-            return _not_awaited(result)
+        if result is not None and (work := discard_returned_work(result)):
+            return work
         return Outcome.HANDLED
 
     def _claim(self, attempt: Attempt) -> bool:
@@ -208,7 +208,7 @@ class Handler:
             yield record
             attempt.handled_count += 1
 
-    def end(self, attempt: Attempt, outcome: Outcome | AttemptFailure) -> None:
+    def end(self, attempt: Attempt, outcome: AnyOutcome) -> None:
         """Pass an attempt's outcome to the member's thread, unless it is overdue or has ended already."""
         if attempt.outcome is not None:
             return
@@ -228,9 +228,3 @@ class Handler:
         if outcome is not Outcome.ABANDONED:
             attempt.seat.is_held = False
         self.ended.put(attempt)
-
-
-def _not_awaited(result: object) -> Outcome:
-    if inspect.iscoroutine(result):
-        result.close()  # Otherwise Python would add a warning to the pool's error.
-    return Outcome.NOT_AWAITED
