@@ -3,15 +3,18 @@
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from kafkalite import Backoff
-from kafkalite.errors import TaskTimeoutError
+from kafkalite.errors import ConfigError, TaskTimeoutError
 from kafkalite.system import descriptors
 from kafkalite.tasks.context import TaskContext
+from kafkalite.tasks.state import MAX_VALUE_BYTES
 from kafkalite.workers import AttemptFailure, time_limit
+from kafkalite.workers.returned_work import FUTURES, discard_returned_work, is_lazy_iterator
 from kafkalite.workers.time_limits import await_in_loop, cancelable
 
 _loops_by_pid: Final[dict[int, asyncio.AbstractEventLoop]] = {}
@@ -43,10 +46,10 @@ class Call(NamedTuple):
         """Return the function's value, or raise its exception. A coroutine that is stopped raises as for a timeout."""
         with cancelable():
             with time_limit(self.timeout):
-                value = self.function(context)
+                value = _evaluated(self.function(context))
             if not isinstance(value, Awaitable):
                 return value
-            value, error, is_timed_out = await_in_loop(self.timeout, value, _event_loop())
+            value, error, is_timed_out = await_in_loop(self.timeout, _awaited(value), _event_loop())
 
         if is_timed_out:
             # The cause of asyncio's `TimeoutError` is the cancellation, whose traceback shows where the task hung.
@@ -56,6 +59,28 @@ class Call(NamedTuple):
         if error is not None:
             raise error
         return value
+
+
+def _evaluated(value: object) -> object:
+    """Run a lazy iterator as a part of its task, whose timeout, transaction and wait for sends then cover it."""
+    if not is_lazy_iterator(value):
+        return value
+    # An endless one stops when it is too large to be stored.
+    return list(islice(value, MAX_VALUE_BYTES))
+
+
+async def _awaited(awaitable: Awaitable[object]) -> object:
+    return _evaluated(await awaitable)
+
+
+def refuse_returned_work(value: object) -> None:
+    """Raise `ConfigError` if a task's value is work that nobody will run or wait for."""
+    # Unlike a handler, a task has a use for its value, which may just happen to be awaitable, like an ORM's model.
+    if not isinstance(value, (AsyncGenerator, Coroutine, *FUTURES)):
+        return
+    work = discard_returned_work(value)
+    if work is not None:
+        raise ConfigError(f"the task returned {work.kind}, so its work was not done: {work.advice}")
 
 
 def _event_loop() -> asyncio.AbstractEventLoop:

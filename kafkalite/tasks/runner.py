@@ -36,7 +36,7 @@ from kafkalite.common.unstored_sends import temporary_barrier
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.tasks import unique_keys, worker_notes
-from kafkalite.tasks.call import Call
+from kafkalite.tasks.call import Call, refuse_returned_work
 from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.decorators import NotCalledError
 from kafkalite.tasks.leases import MAX_START_SECONDS
@@ -387,6 +387,7 @@ class Runner:
     def _succeed(self, task: Unfinished, call: Call, value: object, tx: Transaction | None) -> Exception | None:
         """Store a task's result with its transaction. If it must run again instead, return the reason."""
         try:
+            refuse_returned_work(value)
             final = succeeded(task.state, call.encode(value))
             if tx is None:
                 self._save(task, final)

@@ -11,7 +11,7 @@ A decorator is *opaque* if its source does not show which arguments it supplies 
 
 import inspect
 import json
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence, ValuesView
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, ValuesView
 from contextlib import suppress
 from functools import cache
 from inspect import BoundArguments, Parameter
@@ -279,10 +279,7 @@ class Signature:
     # Results
 
     def encode_result(self, value: object) -> bytes:
-        """Convert a return value. This raises only if the value is a lazy computation that fails."""
-        if isinstance(value, Generator | map):
-            value = _listed(value)
-
+        """Convert a return value. If that is not possible, return a note that says why."""
         try:
             data = self._typed_or_json_form(_listed(value))
             limited(data, "the return value")

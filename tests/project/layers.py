@@ -323,6 +323,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("api.share_group", "workers"): "as `api.consumer_group`",
     ("api.handlers", "aio.transaction"): "the type of an async handler's `tx`, imported only by type checkers",
     ("tasks", "workers.time_limits"): "a task's timeout and cancellation work as the timeout of a handler",
+    ("tasks.call", "workers.returned_work"): "a task can return work instead of doing it, as a handler can",
     ("tasks", "workers.control"): "a pool's process stops running tasks, and adds queues",
     ("tasks.runner", "workers.failures"): "a permanent error of the store stops the pool",
     ("tasks.worker_notes", "api.transaction"): "a pool that stops must be able to record that in a full store",
