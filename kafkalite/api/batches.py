@@ -135,6 +135,15 @@ def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
     return RecordBatch(fetched, keys, values)
 
 
+def unshare_columns(batch: RecordBatch[Any, Any]) -> None:
+    """Give a batch its own lists, which the program may change. A group commits and retries from the original ones."""
+    batch.offsets = batch.offsets[:]
+    batch.timestamps_ms = batch.timestamps_ms[:]
+    batch.keys = batch.keys[:]
+    batch.values = batch.values[:]
+    batch.headers = batch.headers[:]
+
+
 def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:
     """Deserialize records. One that fails raises its error when the iterator reaches it."""
     try:

@@ -41,7 +41,7 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar, Unpack, overload
 
-from kafkalite.api.batches import RecordBatch, decode_batch, runs
+from kafkalite.api.batches import RecordBatch, decode_batch, runs, unshare_columns
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
@@ -500,6 +500,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 return None
 
             fetched, batch = next_records
+            unshare_columns(batch)
             self._in_flight = InFlightBatch(self._taking_from, fetched)
             return batch
 

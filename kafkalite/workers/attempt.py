@@ -38,6 +38,7 @@ class Attempt:
     """Records that are in flight."""
 
     records: Sequence[Record[Any, Any]]
+    """A handler of batches may change this, even its length. `seat.record_count` is the original length."""
     first_record: Record[Any, Any]
     log_id: int
     number: int

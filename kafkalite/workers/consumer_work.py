@@ -24,7 +24,7 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite import errors
-from kafkalite.api.batches import RecordBatch, decode_batch
+from kafkalite.api.batches import RecordBatch, decode_batch, unshare_columns
 from kafkalite.api.consumer_group import Callback, ConsumerGroup
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.retries import expires_within
@@ -408,6 +408,8 @@ class ConsumerWork:
         records = self._decode(taken)
         if records is None:
             return None
+        if self._job.handling.batch_size is not None:
+            unshare_columns(records)
 
         # After a crash, the supervisor decides when the record may run again, and whether it must run alone.
         turn = self._link.ask(TurnRequest(state.log_id, offset)) if history.crashes else None
@@ -634,7 +636,7 @@ class ConsumerWork:
             state.error_reruns += 1
             self.put_back(attempt)
         elif self._job.handling.batch_size is not None:
-            self._fail_records(attempt, len(attempt.records), failure)
+            self._fail_records(attempt, attempt.seat.record_count, failure)
         elif attempt.handled_count:
             self._fail_later_record(attempt, failure)
         else:

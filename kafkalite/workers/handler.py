@@ -184,7 +184,7 @@ class Handler:
         """Yield the first argument of each call. Asking for the next one means that the previous call has succeeded."""
         if self._handling.batch_size is not None:
             yield attempt.records
-            attempt.handled_count = len(attempt.records)
+            attempt.handled_count = attempt.seat.record_count
             return
 
         yield attempt.first_record
