@@ -164,7 +164,7 @@ class ConsumerWork:
         """Return how many records of a partition are normally taken at a time, and the order that takes them."""
         handling = self._job.handling
         if handling.orders_by_key:
-            return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._prepare_take)
+            return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._prepare_take, self.sends)
         if handling.batch_size is None and not handling.is_transactional:
             return 1, PartitionOrder(self._member, self._prepare_take, None)
 

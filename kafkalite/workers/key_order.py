@@ -7,6 +7,9 @@ first, so that a frequent key, which limits how fast the window moves, never wai
     offset   10   11   12   13   14
     key       a    b    a    c    b        While 10 runs or waits for its retry, 12 waits. 11 and 13 run, and then 14.
 
+A finished record keeps its key until the sends so far are stored. If one of them fails, the record runs again, and the
+output of the key's next record must not be stored before that. Other keys run meanwhile, so many records share a flush.
+
 The member's own position is the end of the window. So its automatic commits must be off.
 
 `order.Order` documents the public methods of `KeyOrder`.
@@ -21,6 +24,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kafkalite.backend import Fetched, Member
+from kafkalite.common.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
 from kafkalite.config import MIB
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns
@@ -59,7 +63,8 @@ class _Window:
     topic_id: bytes
     max_records: int = WINDOW_RECORDS
     entries: deque[_Entry] = field(default_factory=deque)
-    unfinished_by_key: dict[bytes, deque[_Entry]] = field(default_factory=dict)
+    entries_by_key: dict[bytes, deque[_Entry]] = field(default_factory=dict)
+    """The unfinished records of each key, after any finished one that still keeps the key."""
     uncommitted_count: int = 0
     """The number of finished records between the committed offset and the first entry."""
     last_started: int = -1
@@ -72,8 +77,9 @@ class _Window:
 class KeyOrder:
     """An `Order` that takes single records."""
 
-    def __init__(self, member: Callable[[], Member[Any]], prepare_take: PrepareTake) -> None:
+    def __init__(self, member: Callable[[], Member[Any]], prepare_take: PrepareTake, sends: SendBarrier) -> None:
         self._member = member
+        self._sends = sends
         self._prepare_take = prepare_take
         """Returns the size that a partition's window may have, or 0 if the partition may no longer be ready."""
         self._windows: dict[Hashable, _Window] = {}
@@ -88,17 +94,27 @@ class KeyOrder:
         self._delayed: list[tuple[int, int, _Entry]] = []
         """A heap by due time and sequence number."""
         self._running: dict[Taken, _Entry] = {}
+        self._held_keys: deque[tuple[int, _Window, bytes]] = deque()
+        """The keys that finished records keep, oldest first, each with the number of the last send to wait for."""
 
     # Taking records
 
     def take(self, ends: Ends) -> Taken | None:
+        self._free_stored_keys()
         while not self._runnable:
             if not self._read(ends):
-                return None
+                break
+        if not self._runnable:
+            self._flush_held_keys()
+        if not self._runnable:
+            return None
+
         _, entry = heapq.heappop(self._runnable)
         return self._start(entry)
 
     def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
+        self._flush_held_keys()
+
         # Only records before one that has started must still run. Otherwise the next owner would repeat that one.
         limits = {window: window.last_started for window in self._windows.values() if window.partition in partitions}
         # No commit can pass a record that waits for its retry, so running later ones would gain nothing.
@@ -171,7 +187,7 @@ class KeyOrder:
             self._member().paused.add(window.partition)
 
     def _extend(self, window: _Window, fetched: Fetched) -> None:
-        """Add records to a window. Each is runnable at once, unless an unfinished record has the same key."""
+        """Add records to a window. Each is runnable at once, unless an earlier record still has its key."""
         source, number, columns, leader_epoch, is_log_append_time = fetched
         for offset, timestamp_ms, key, value, headers in zip(*columns, strict=True):
             # This is much faster than `fetched.part` and `size_bytes`.
@@ -184,13 +200,41 @@ class KeyOrder:
             window.entries.append(entry)
             self._size_bytes += size_bytes
 
-            if key not in window.unfinished_by_key:
+            if key not in window.entries_by_key:
                 self._make_runnable(entry)
             if key is not None:
-                window.unfinished_by_key.setdefault(key, deque()).append(entry)
+                window.entries_by_key.setdefault(key, deque()).append(entry)
 
     def _make_runnable(self, entry: _Entry) -> None:
         heapq.heappush(self._runnable, (entry.sequence, entry))
+
+    # Keys that wait for sends
+
+    def _free_stored_keys(self) -> None:
+        """Let the next record of each held key run, if the sends before it are stored."""
+        while self._held_keys:
+            last_send, window, key = self._held_keys[0]
+            if self._sends.holds_back(last_send):
+                return
+
+            self._held_keys.popleft()
+            same_key = window.entries_by_key[key]
+            same_key.popleft()  # This is the finished record.
+            if not same_key:
+                del window.entries_by_key[key]
+            elif self._is_live(window):
+                self._make_runnable(same_key[0])
+
+    def _flush_held_keys(self) -> None:
+        """Store the sends now if a record waits for them. Raises `DeliveryError` if a handler has ignored a failure."""
+        if self._is_waiting_for_sends():
+            last_send, _, _ = self._held_keys[-1]
+            self._sends.try_flush(last_number=last_send)
+            self._sends.check()
+            self._free_stored_keys()
+
+    def _is_waiting_for_sends(self) -> bool:
+        return any(len(window.entries_by_key[key]) > 1 for _, window, key in self._held_keys)
 
     # Outcomes
 
@@ -229,13 +273,7 @@ class KeyOrder:
         window = entry.window
         key = taken.fetched.columns.keys[0]
         if key is not None:
-            # The finished record is the first of its key, and the next one may run now.
-            same_key = window.unfinished_by_key[key]
-            same_key.popleft()
-            if same_key:
-                self._make_runnable(same_key[0])
-            else:
-                del window.unfinished_by_key[key]
+            self._held_keys.append((unstored_sends.last_number, window, key))
 
         entry.taken = None
         self._advance(window)
@@ -269,11 +307,16 @@ class KeyOrder:
             heapq.heappush(self._delayed, (due_ms, entry.sequence, entry))
 
     def resume_due(self, *, is_rebalanced: bool) -> None:
-        while self._delayed and self.seconds_to_wait() == 0:
+        while self._seconds_to_next_retry() == 0:
             _, _, entry = heapq.heappop(self._delayed)
             self._make_runnable(entry)
 
     def seconds_to_wait(self) -> float | None:
+        if self._is_waiting_for_sends():
+            return POLL_SECONDS
+        return self._seconds_to_next_retry()
+
+    def _seconds_to_next_retry(self) -> float | None:
         if not self._delayed:
             return None
         due_ms, _, _ = self._delayed[0]

@@ -36,7 +36,7 @@ def test_exactly_the_first_record_of_each_key_in_the_window_runs(store: kafkalit
     running: list[Taken] = []
 
     with store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: WINDOW)
+        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
         while unfinished:
             order.resume_due(is_rebalanced=False)
             running += take_all(order)
@@ -65,7 +65,7 @@ def test_a_partition_that_uses_up_the_memory_stops_no_other(
     jobs.append(bytes(20_000), partition=0)
 
     with store.consumer_group("g", jobs, enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: WINDOW)
+        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
         (large,) = take_all(order)
         jobs.append(b"v", partition=0)
         jobs.append_many([b"v"] * 3, partition=1)
@@ -75,3 +75,18 @@ def test_a_partition_that_uses_up_the_memory_stops_no_other(
         order.finish(large, 1)
 
         assert len(take_all(order)) == 3
+
+
+def test_different_keys_share_the_flush_before_their_next_records(store: kafkalite.Store) -> None:
+    store.topic("jobs").append_many([b"v"] * 6, keys=[b"a", b"a", b"b", b"b", b"c", b"c"])
+    out = store.topic("out")
+    stored_at_start = {}
+
+    with store.producer() as producer, store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
+        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
+        while taken := order.take(None):
+            stored_at_start[taken.offset] = len(list(out.read()))
+            producer.send(out, b"v")
+            order.finish(taken, 1)
+
+    assert stored_at_start == {0: 0, 2: 0, 4: 0, 1: 3, 3: 3, 5: 3}
