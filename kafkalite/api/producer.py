@@ -51,6 +51,7 @@ from kafkalite.common.encoder import TopicEncoder, header_tuple
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
+from kafkalite.common.send_owners import current_owner
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import (
@@ -402,6 +403,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             # Set the flag first, because another thread may seal and encode the batch as soon as it has the row.
             if header_pairs:
                 batch.has_headers = True
+            if batch.owners is not None:
+                batch.owners[token] = current_owner()
             # Extending the list is atomic, because it runs no Python code. So it needs no lock.
             rows = batch.rows
             rows += (value, key, timestamp_ms, header_pairs, token)
@@ -538,6 +541,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             # first allow time to handle it. The tasks of an event loop share a thread, so they name no sender.
             sender = None if self._is_async else threading.get_ident()
             batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
+            if not self._is_async and (owner := current_owner()):
+                batch.owners = {None: owner}
             unstored_sends.add(batch.send)
 
     @lifecycle.call

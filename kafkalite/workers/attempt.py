@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from kafkalite.common.send_owners import SendOwner
 from kafkalite.model import Record
 from kafkalite.noop import always, do_nothing
 from kafkalite.system import clock
@@ -54,6 +55,7 @@ class Attempt:
     transaction: AttemptTransaction | None = None
 
     seat: Seat = field(init=False)
+    send_owner: SendOwner = field(default_factory=SendOwner)
     handled_count: int = 0
     """The number of records for which the handler has returned."""
     outcome: AnyOutcome | None = None

@@ -56,7 +56,8 @@ class InMemberThread:
             self._group_lock.acquire()
 
         if attempt.outcome is not Outcome.HANDLED:
-            # The retry or the dead letter makes up for the failed sends of this attempt.
+            # The retry or the dead letter makes up for the failed sends of this attempt. No other one was running, so
+            # that includes the sends of threads without the handler's context, which have no `SendOwner`.
             self._work.sends.forget_failures_after(last_send)
 
     def _start_checkpoint(self) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from kafkalite.common import interception
 from kafkalite.common.interception import Interception
+from kafkalite.common.send_owners import context_owner
 from kafkalite.model import Record
 from kafkalite.system import clock
 from kafkalite.workers import recall
@@ -70,6 +71,7 @@ class Handler:
         context.run(current_attempt.set, attempt)
         if attempt.transaction is not None:
             context.run(attempt.transaction.enclose)
+        context.run(context_owner.set, attempt.send_owner)
         return context
 
     def run(self, attempt: Attempt) -> None:
@@ -221,6 +223,7 @@ class Handler:
             attempt.handled_count -= last_call_size
             outcome = _ENDED_TRANSACTION
 
+        attempt.send_owner.end(covers_failures=outcome is not Outcome.HANDLED or self._handling.stores_own_sends)
         attempt.outcome = outcome
         attempt.task = None  # The task's context refers to the attempt, and the cycle would keep its records in memory.
         # An abandoned attempt keeps its seat, so that the supervisor counts a crash. Any other leaves it at once,

@@ -20,6 +20,7 @@ from kafkalite.backend import Backend, Commit
 from kafkalite.common import enclosing
 from kafkalite.common.encoder import RawColumns, TopicEncoder
 from kafkalite.common.operation import Append
+from kafkalite.common.send_owners import SendOwner
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import KafkaTimeoutError
@@ -271,6 +272,7 @@ class PendingBatch:
         "log_id",
         "offsets",
         "operation",
+        "owners",
         "partition",
         "queue",
         "queued_size",
@@ -311,6 +313,8 @@ class PendingBatch:
         self.operation: Commit | None = None
         self.send: BatchSend | None = None
         """What holds back the groups of this process. None once the batch is stored, and if it holds back none."""
+        self.owners: dict[object, SendOwner | None] | None = None
+        """If a pool's handler has opened the batch: each record's owner by its token, which is None without `rows`."""
 
         # The outcome
         self.is_done = False
@@ -458,11 +462,23 @@ class PendingBatch:
 
     def is_reported(self) -> bool:
         """Return whether the user has seen the failure of every record."""
-        return len(self._reported) >= self.count
+        return len(self._reported | self.covered_indexes()) >= self.count
 
     def failures(self) -> list[Failure]:
         """Return the failed records that have not been reported to the user, with offset -1."""
-        return self.failures_except(self._reported)
+        return self.failures_except(self._reported | self.covered_indexes())
+
+    def owners_by_index(self) -> dict[int, SendOwner]:
+        """Return the owners of a sealed batch's records, for those that have one."""
+        if self.owners is None:
+            return {}
+        record_tokens = self.rows[_TOKEN : self.count * ROW : ROW] if self.rows else [None] * self.count
+        owners = map(self.owners.get, record_tokens)
+        return {index: owner for index, owner in enumerate(owners) if owner is not None}
+
+    def covered_indexes(self) -> set[int]:
+        """Return the records whose failure needs no report, because the outcome of their attempt makes up for it."""
+        return {index for index, owner in self.owners_by_index().items() if owner.covers_failures}
 
     def failures_except(self, indexes: Container[int]) -> list[Failure]:
         """Return the failed records, without those at these indexes."""
@@ -522,20 +538,27 @@ class BatchSend:
 
     def is_error_taken(self) -> bool:
         """Return whether the program has the error of every record, so that the calling thread's group may continue."""
-        if len(self._taken) == self._batch.count:
+        if len(self._handled_indexes()) == self._batch.count:
             return True
         return self._is_raised_by_close and not self._is_sender()
 
     def is_error_ignored(self) -> bool:
-        """Return whether the calling thread is known to have sent a record whose error it has not taken."""
+        """Return whether a record has an untaken error that its owner, or the calling thread, should have taken."""
+        for index, owner in self._batch.owners_by_index().items():
+            if owner.is_ignoring_errors() and index not in self._taken:
+                return True
+
         # Threads may share a batch. Only its first record is known to be the sender's.
-        return self._is_sender() and 0 not in self._taken
+        return self._is_sender() and 0 not in self._handled_indexes()
+
+    def _handled_indexes(self) -> set[int]:
+        return self._taken | self._batch.covered_indexes()
 
     def _is_sender(self) -> bool:
         return self._sender == threading.get_ident()
 
     def untaken_failures(self) -> list[Failure]:
-        return self._batch.failures_except(self._taken)
+        return self._batch.failures_except(self._handled_indexes())
 
 
 _outcome_lock = threading.RLock()
