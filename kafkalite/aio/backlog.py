@@ -23,6 +23,7 @@ from kafkalite.aio.task_sends import SendFailure
 from kafkalite.api import producer as sync
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
+from kafkalite.common.send_owners import SendOwner, current_owner
 from kafkalite.common.unstored_sends import POLL_SECONDS, unstored_sends
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.model import Record
@@ -48,6 +49,13 @@ class ProducerFailure(SendFailure):
         """The deliveries whose commits have failed."""
         self.refused: list[Failure] = []
         """The records that have reached no batch."""
+        self.owner: SendOwner | None = None
+
+    def assign_to(self, owner: SendOwner | None) -> None:
+        """Leave a finished call's failure to the pool's attempt that has made the call, if any."""
+        self.owner = owner
+        if owner is not None:
+            owner.add_async_failure(self)
 
     def mark_reported(self) -> None:
         """Keep `close` from raising the errors of the batches again."""
@@ -60,6 +68,7 @@ class Call:
 
     def __init__(self, topic: object, lock: "threading.RLock") -> None:
         self.topic_name = str(getattr(topic, "name", topic))
+        self.owner = current_owner()
         self._lock = lock
         self._callbacks: list[Callable[[], None]] = []
         self.is_done = False
@@ -85,6 +94,8 @@ class Call:
         """Count a place that has its outcome. The caller holds the backlog's lock."""
         self.unfinished_places -= 1
         if not self.unfinished_places:
+            if self.failure is not None:
+                self.failure.assign_to(self.owner)
             self.is_done = True
             while self._callbacks:
                 callback = self._callbacks.pop()
@@ -135,8 +146,9 @@ class Place:
         return self.call.failure.is_taken()
 
     def is_error_ignored(self) -> bool:
-        """Return False, because a task may still await the send."""
-        return False
+        """Return whether the call's owner has ignored the error. Without an owner, a task may still await the send."""
+        owner = self.call.owner
+        return owner is not None and owner.is_ignoring_errors() and not self.is_error_taken()
 
     def untaken_failures(self) -> list[Failure]:
         assert self.call.failure is not None
@@ -344,6 +356,8 @@ class Backlog:
         self.failures.pop(failure, None)
         for delivery in failure.deliveries:
             delivery._pending.take_error(delivery._token)
+        if failure.owner is not None:
+            failure.owner.async_failures.discard(failure)
         unstored_sends.alert_members()
 
     def unreported_refusals(self) -> list[Failure]:

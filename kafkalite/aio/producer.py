@@ -494,6 +494,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         if batch.error is not None:
             failure = self._backlog.new_failure(batch.error)
             failure.deliveries.append(delivery)
+            if batch.owners is not None:
+                failure.assign_to(batch.owners[delivery._token])
             failure.raise_in_task()
         return batch.outcome_of(delivery._token)
 

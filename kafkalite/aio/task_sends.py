@@ -79,11 +79,12 @@ class SendFailure:
         loop = asyncio.get_running_loop()
         if self.is_received():
             # A `TaskGroup` that has retrieved the error cancels its parent. That must reach the group first.
-            loop.call_soon(self._take)
+            loop.call_soon(self.take)
         elif not grace_period.passed():
             loop.call_later(RETRIEVAL_POLL_SECONDS, self._take_once_received, grace_period)
 
-    def _take(self) -> None:
+    def take(self) -> None:
+        """Let the groups continue. Repeating this is harmless."""
         self._is_taken = True
         self._awaiting_task = None
         if self._on_taken is not None:

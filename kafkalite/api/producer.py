@@ -541,7 +541,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             # first allow time to handle it. The tasks of an event loop share a thread, so they name no sender.
             sender = None if self._is_async else threading.get_ident()
             batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
-            if not self._is_async and (owner := current_owner()):
+            if owner := current_owner():
                 batch.owners = {None: owner}
             unstored_sends.add(batch.send)
 

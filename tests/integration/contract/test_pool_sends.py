@@ -10,9 +10,9 @@ from kafkalite.errors import WorkerError
 from tests.integration.workers import sending_handlers as handlers
 from tests.unit.contract.kit import blocking_only, only
 
-pytestmark = [blocking_only("the handlers run in other processes"), only("file", "served"), pytest.mark.gate]
+pytestmark = [blocking_only("the handlers run in other processes"), only("file", "served")]
 both_kinds = pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
-all_handlers = pytest.mark.parametrize("handler", ["blocking", "to_thread"])
+all_handlers = pytest.mark.parametrize("handler", ["blocking", "to_thread", "concurrent"])
 
 
 def run_pool(store: Store, kind: str, handler: str, lifespan: Any, inputs: list[bytes], **options: Any) -> None:
@@ -24,7 +24,7 @@ def run_pool(store: Store, kind: str, handler: str, lifespan: Any, inputs: list[
 
 
 def lifespan_of(handler: str, target: str) -> Any:
-    return partial(handlers.blocking_producer, target)
+    return partial(handlers.async_producer if handler == "concurrent" else handlers.blocking_producer, target)
 
 
 def values(store: Store, topic: str) -> list[Any]:
@@ -41,6 +41,7 @@ def test_an_ignored_failure_has_no_grace_period(store: Store, target: str, kind:
         assert b"ignore" in [record.value for record in group.records(until="end")]
 
 
+@pytest.mark.gate
 @both_kinds
 @all_handlers
 def test_a_handler_may_raise_or_take_the_error(store: Store, target: str, kind: str, handler: str) -> None:
@@ -50,6 +51,7 @@ def test_a_handler_may_raise_or_take_the_error(store: Store, target: str, kind: 
     assert values(store, "dead") == [b"raise"]
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("handler", "concurrency"), [("blocking", 1), ("to_thread", 3), ("in_plain_thread", 3)])
 def test_no_output_of_a_key_overtakes_a_failed_send(store: Store, target: str, handler: str, concurrency: int) -> None:
     lifespan = partial(handlers.blocking_producer, target, grace_seconds=0.1)
