@@ -158,6 +158,23 @@ def test_slow_records_do_not_wait_for_the_rest_of_their_batch(store: kafkalite.S
     assert b"slow-1" in output
 
 
+@pytest.mark.gate
+@everywhere
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_transaction_encloses_its_handler(store: kafkalite.Store, target: str, is_async: bool) -> None:
+    counts = store.topic("counts", key=str, value=int, key_index=True)
+    counts.append(0, key="total")
+    group = group_of(store, [*numbers(100), b"append"])
+    handler: Any = handlers.count_through_async_topic if is_async else handlers.count_through_topic
+    lifespan: Any = handlers.open_async_counts if is_async else handlers.open_counts
+    options: Any = {"retries": 0, "dead_letter": store.topic("dead"), "until": "end"}
+
+    group.run(handler, transactional=True, lifespan=partial(lifespan, target), **options)
+
+    assert [record.value for record in counts.items()] == [100]
+    assert stored(store, "dead") == [b"append"]
+
+
 @everywhere
 def test_conflicts_and_errors_after_outdated_reads_use_no_attempt(store: kafkalite.Store, target: str) -> None:
     counts = store.topic("counts", key=str, value=int, key_index=True)

@@ -18,7 +18,7 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -155,6 +155,24 @@ def inflate(records: Any, *, tx: Any) -> None:
 def open_counts(target: str) -> Iterator[Any]:
     with kafkalite.connect(target) as store:
         yield store.topic("counts", key=str, value=int)
+
+
+def count_through_topic(record: Any, counts: Any, *, tx: Any) -> None:
+    tx.send(counts, counts.get("total").value + 1, key="total")
+    if record.value == b"append":
+        counts.append(0, key="total")
+
+
+async def open_async_counts(target: str) -> AsyncIterator[Any]:
+    async with kafkalite.aio.connect(target) as store:
+        yield await store.topic("counts", key=str, value=int)
+
+
+async def count_through_async_topic(record: Any, counts: Any, *, tx: Any) -> None:
+    previous = await counts.get("total")
+    await tx.send(counts, previous.value + 1, key="total")
+    if record.value == b"append":
+        await counts.append(0, key="total")
 
 
 def count(record: Any, counts: Any, *, tx: Any) -> None:
