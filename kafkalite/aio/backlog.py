@@ -120,6 +120,8 @@ class Place:
         self._backlog = backlog
         self.backend = backlog.producer._backend
         self.call = call
+        self.topic_name = call.topic_name
+        self.holds_back_groups = backlog.producer._waits_for_acks
         self.key = key
         self.value = value
         self.is_stream = call.stream is not None
@@ -127,6 +129,16 @@ class Place:
         self.is_queued = True
         self.parts: list[_Part] = []
         self.pending_deliveries = 0
+
+    @property
+    def cluster_id(self) -> str:
+        return self.backend.admin.cluster_id()
+
+    def may_have_any(self, keys: set[bytes]) -> bool:
+        if self.is_stream:
+            # Its keys are unknown until they are all in batches, which then answer for themselves.
+            return self.is_queued
+        return isinstance(self.key, bytes) and self.key in keys
 
     @property
     def destination(self) -> str:
@@ -211,8 +223,7 @@ class Backlog:
         with self._lock:
             call.unfinished_places += 1
             self.places.append(place)
-            if self.producer._waits_for_acks:  # A send with `acks=0` holds back no group.
-                unstored_sends.add(place)
+            unstored_sends.add(place)
         return place
 
     def _queue_part(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:

@@ -7,7 +7,7 @@ Readers get `nothing_yet` as their way to wait. It raises instead of sleeping, a
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from concurrent.futures import Future
 from datetime import datetime, timedelta
 from functools import partial
@@ -19,12 +19,15 @@ from kafkalite.aio.forwarding import as_lookup, in_own_thread, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.writing import write_order
 from kafkalite.api.writing.delays import scheduled_records
 from kafkalite.backend import Commit
 from kafkalite.common import enclosing
 from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.topic_state import TopicState
+from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.habits import AnswersHabits
@@ -32,8 +35,8 @@ from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, Until
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system import lifecycle
-from kafkalite.system.clock import check_timeout
-from kafkalite.system.loop.threads import MAINTENANCE, in_this_context, outcome
+from kafkalite.system.clock import Deadline, check_timeout
+from kafkalite.system.loop.threads import CALLBACKS, MAINTENANCE, in_this_context, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 if TYPE_CHECKING:
@@ -74,6 +77,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         self.name: str = topic.name
         self.key_serde: BatchSerde[K] = topic.key_serde
         self.value_serde: BatchSerde[V] = topic.value_serde
+        self._waiting_appends = 0
+        """The number of appends that wait for earlier sends."""
+        self._append_order = asyncio.Lock()
+        """Keeps those appends in order, because asyncio's locks are fair."""
 
     def __repr__(self) -> str:
         count = self._sync._state.partition_count
@@ -140,9 +147,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     ) -> RecordMetadata:
         """Append one record and wait until it is committed.
 
-        Inside a transaction, use `Transaction.send` instead.
+        Like every write without a producer, it first stores this process's earlier sends to the topic. Inside a
+        transaction, use `Transaction.send` instead.
 
-        Concurrent appends share a commit. Canceling the task does not withdraw the record.
+        Concurrent appends share a commit. If the task is canceled, the record may still be stored.
 
         Args:
             value: The record's value. `None` is a tombstone, if the value type allows it.
@@ -170,6 +178,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            KafkaTimeoutError: An earlier send to the topic was not stored within 60 seconds.
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
@@ -187,9 +196,10 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         # A plain tuple, for speed. Both the C module and `_prepare_append` expect its items in this order.
         record = (raw_value, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset)
 
-        # Try to commit in the event loop, unless that would overtake earlier appends that are still queued. With None
+        # Try to commit in the event loop, unless that would overtake earlier writes that are still queued. With None
         # as its timeout, the C module never waits for a lock or a flush. It returns None if it declines the record.
-        if engine is not None and delay is None and deliver_at is None and self._appender.is_idle:
+        is_next = self._appender.is_idle and not self._waiting_appends and self.name not in unstored_sends.by_topic
+        if engine is not None and delay is None and deliver_at is None and is_next:
             metadata = accelerator.c.append_record(engine, RecordMetadata, encoder, record, None)
             if metadata is not None:
                 await asyncio.sleep(0)  # A loop of appends must not starve other tasks.
@@ -216,7 +226,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     ) -> OffsetRanges:
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
-        Canceling the task does not withdraw the records.
+        If the task is canceled, the records may still be stored.
 
         Args:
             values: The records' values. A generator that makes a group confirm records raises
@@ -245,6 +255,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            KafkaTimeoutError: An earlier send to the topic was not stored within 60 seconds.
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
@@ -274,10 +285,36 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
 
     append_table = in_own_thread(sync.Topic.append_table)
 
-    def _commit(self, commit: Commit) -> Awaitable[object]:
-        """Queue a commit, which a thread writes together with those of other tasks."""
+    async def _commit(self, commit: Commit) -> None:
+        """Have a thread write a commit together with those of other tasks, after the earlier sends to the topic."""
+        if self._waiting_appends or self.name in unstored_sends.by_topic:
+            await self._wait_for_turn(commit)
+
         payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
-        return self._appender.submit(commit, payload_bytes)
+        await self._appender.submit(commit, payload_bytes)
+
+    async def _wait_for_turn(self, commit: Commit) -> None:
+        # Sends that are called from now on are later ones. Waiting for them too would take a flush for each append.
+        earlier_sends = write_order.EarlierSends(self._context.backend, write_order.targets_of(commit))
+        deadline = Deadline(DEFAULT_TIMEOUT)
+
+        async def store_earlier_sends() -> None:
+            if earlier_sends.are_pending():
+                await self._context.threads.call(partial(earlier_sends.store, deadline), CALLBACKS)
+
+        if all(map(write_order.deleted_keys, commit.appends)):
+            # In a full store, the waiting appends need this deletion to make room.
+            await store_earlier_sends()
+            return
+
+        if not self._waiting_appends:
+            self._append_order = asyncio.Lock()  # The previous lock may belong to another event loop.
+        self._waiting_appends += 1
+        try:
+            async with self._append_order:
+                await store_earlier_sends()
+        finally:
+            self._waiting_appends -= 1
 
     async def scheduled(self) -> AsyncIterator[ScheduledRecord[K, V]]:
         """List the records that are waiting for their due time, the earliest first.

@@ -528,22 +528,21 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             batch.is_done = not self._waits_for_acks
             batch.is_scheduled = batches is buffer.scheduled
             self._open_batches[batch] = buffer
-            self._hold_back_groups(buffer, batch)
+            self._register_send(buffer, batch)
 
             # This comes last, because other threads can then add records to the batch without the lock.
             batches[partition] = batch
         return batch
 
-    def _hold_back_groups(self, buffer: _Buffer, batch: PendingBatch) -> None:
-        """Keep the groups of this process from storing any later progress until a new batch is stored."""
-        if self._waits_for_acks:
-            # If the batch fails, a group in the sender's thread raises an ignored error at once, while other groups
-            # first allow time to handle it. The tasks of an event loop share a thread, so they name no sender.
-            sender = None if self._is_async else threading.get_ident()
-            batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
-            if owner := current_owner():
-                batch.owners = {None: owner}
-            unstored_sends.add(batch.send)
+    def _register_send(self, buffer: _Buffer, batch: PendingBatch) -> None:
+        """Have the groups and the direct writes of this process wait for a new batch."""
+        # If the batch fails, a group in the sender's thread raises an ignored error at once, while other groups
+        # first allow time to handle it. The tasks of an event loop share a thread, so they name no sender.
+        sender = None if self._is_async else threading.get_ident()
+        batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
+        if owner := current_owner():
+            batch.owners = {None: owner}
+        unstored_sends.add(batch.send)
 
     @lifecycle.call
     def _was_counted(self, batch: PendingBatch, token: object) -> bool:
@@ -785,7 +784,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         """Queue sealed batches that were never open. The caller must hold `_queue.lock`."""
         try:
             for batch in batches:
-                self._hold_back_groups(buffer, batch)
+                self._register_send(buffer, batch)
             self._queue.add(batches)
         except BaseException:
             # After Ctrl-C, a batch that was not queued never gets an outcome, and would hold back the groups forever.
@@ -913,7 +912,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         if batch.queue is not self._queue:  # A forked child has a new queue.
             raise ForkedError("this delivery belongs to the parent process, which commits it: send again in the child")
         self._seal(buffer, batch)
-        self._queue.commit_until(lambda: batch.is_done, deadline)
+        self._queue.commit_until(lambda: batch.has_outcome, deadline)
 
     # Lingering
 

@@ -40,7 +40,7 @@ from kafkalite.api.positions import (
     tail_offsets,
     timestamp_of,
 )
-from kafkalite.api.writing import bulk
+from kafkalite.api.writing import bulk, write_order
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, Fetched, KeyRange, Range, Reader, Source
@@ -51,6 +51,7 @@ from kafkalite.common.interception import send_hooks
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState, check_partitions
+from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.config import ConfigMapping, TopicSettings
 from kafkalite.errors import (
     ConfigError,
@@ -253,7 +254,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
     ) -> RecordMetadata:
         """Append one record and wait until it is committed.
 
-        Inside a transaction, use `Transaction.send` instead.
+        Like every write without a producer, it first stores this process's earlier sends to the topic. Inside a
+        transaction, use `Transaction.send` instead.
 
         Args:
             value: The record's value. `None` is a tombstone, if the value type allows it.
@@ -281,6 +283,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            KafkaTimeoutError: An earlier send to the topic was not stored within 60 seconds.
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
@@ -304,14 +307,25 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         # The accelerator unpacks this tuple in C. It does the whole append, or returns None to leave it to Python.
         record = (raw_value, raw_key, partition, headers, timestamp_ms, expected_end_offset, expected_key_offset)
-        if handle.engine is not None and delay is None and deliver_at is None:
+        if (
+            handle.engine is not None
+            and delay is None
+            and deliver_at is None
+            and self.name not in unstored_sends.by_topic
+        ):
             metadata = accelerator.c.append_record(handle.engine, RecordMetadata, encoder, record, DEFAULT_TIMEOUT)
             if metadata is not None:
                 return metadata
 
         commit, partition = self._prepare_append(*record, delay, deliver_at)
-        handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+        self._commit(commit)
         return self._append_outcome(commit, partition)
+
+    def _commit(self, commit: Commit) -> None:
+        """Pass a commit to the writer, after this process's earlier sends to the topic."""
+        if self.name in unstored_sends.by_topic:
+            write_order.store_sends_before(self._backend, commit, Deadline(DEFAULT_TIMEOUT))
+        self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
 
     def _check_direct_write(self, call: str, advice: str = enclosing.AFTER_THE_TRANSACTION) -> None:
         """Raise an error if the store is closed or read-only, or if the call would bypass a transaction."""
@@ -423,6 +437,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
             UnknownPartitionError: The partition does not exist.
             StoreBusyError: The store stayed locked for 60 seconds. Nothing was stored.
+            KafkaTimeoutError: An earlier send to the topic was not stored within 60 seconds.
             StoreFullError: The disk is full. Nothing was stored.
             StoreFailedError: The flush failed. The records may have been stored.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
@@ -434,7 +449,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             values, keys, partition, timestamps_ms, headers, expected_end_offset, expected_key_offset, delay, deliver_at
         )
         if commit.appends or commit.expectations:
-            self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+            self._commit(commit)
         return self._append_many_outcome(commit)
 
     def _prepare_append_many(
@@ -567,7 +582,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                     rows.store_types(self._store, self)
                 # The rows count as sent before their commit, because an interrupted commit may still complete.
                 sent_count += sum(append.batch.count for append in commit.appends)
-                self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+                self._commit(commit)
                 self._append_many_outcome(commit)  # raises the commit's error
                 stored_count = sent_count
         except BaseException as error:
@@ -624,7 +639,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         Returns:
             `True` if this call canceled the record. `False` if the topic has no such record in its schedule: it was
-            delivered or canceled first, is not committed yet, or belongs to another topic.
+            delivered or canceled first, its transaction is not committed yet, or it belongs to another topic.
 
         Raises:
             ConfigError: `schedule_id` is not a schedule id.
@@ -638,7 +653,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         commit = Commit(priority=Priority.FREEING)  # A cancellation frees space, so it may use a full store's reserve.
         commit.cancellations = (cancellation(self._state, schedule_id, self._handle.writer),)
-        self._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
+        self._commit(commit)
 
         if commit.error is not None and not isinstance(commit.error, NotScheduledError):
             raise commit.error
@@ -1122,7 +1137,9 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._check_direct_write("delete_key()")
-        return self._backend.topics.delete_key(self._state, self._encoder.raw_key(key))
+        raw_key = self._encoder.raw_key(key)
+        write_order.store_sends_of_key(self._backend, self.name, raw_key)
+        return self._backend.topics.delete_key(self._state, raw_key)
 
 
 @lifecycle.call

@@ -32,6 +32,7 @@ from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic, transaction_encoder_of
+from kafkalite.api.writing import write_order
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
@@ -1042,6 +1043,9 @@ class Transaction(metaclass=AnswersHabits):
                 return None
 
             commit = self._new_commit(None)
+            if write_order.EarlierSends(self._backend, write_order.targets_of(commit)).are_pending():
+                return None
+
             self._phase = TransactionPhase.COMMITTING
             return commit
 
@@ -1112,6 +1116,7 @@ class Transaction(metaclass=AnswersHabits):
             commit.priority = max(commit.priority, Priority.COPYING)
         if commit.appends or commit.expectations or commit.cancellations or has_state:
             self._check_not_read_only()
+            write_order.store_sends_before(self._backend, commit, deadline)
             calls.within(deadline, self._writer.commit_transaction, commit, seconds)
 
     def _handle_failed_commit(self, commit: Commit, failure: BaseException, may_try_again: bool) -> None:

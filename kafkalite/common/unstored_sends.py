@@ -45,6 +45,17 @@ POLL_SECONDS: Final = 0.005
 class Send(Protocol):
     """Records on their way to a store: usually a producer's batch."""
 
+    topic_name: str
+    holds_back_groups: bool
+    """False with `acks=0`. Direct writes wait for the records in any case (`api.writing.write_order`)."""
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of the store."""
+
+    def may_have_any(self, keys: set[bytes]) -> bool:
+        """Return whether a record may have one of these as its key or its schedule id."""
+
     @property
     def destination(self) -> str:
         """The topic and the store, for messages."""
@@ -84,14 +95,20 @@ class UnstoredSends:
     def _reset(self) -> None:
         self.lock = threading.RLock()
         """Guards this object and all barriers. Its holder takes no other lock, and never waits."""
+        self.by_topic: dict[str, dict[Send, None]] = {}
+        """The sends that have no outcome yet, by topic name, oldest first. A topic without any is absent."""
         self.numbers: dict[Send, int] = {}
-        """The number of each send that has no outcome yet."""
+        """The number of each of those that holds back the groups."""
         self.barriers: list[weakref.ref[SendBarrier]] = []
         """The open barriers. The list is never changed in place, so a finalizer may close one during a loop over it."""
 
     def add(self, send: Send) -> None:
         """Register a send. A batch must be registered before any thread can add a record to it."""
         with self.lock:
+            self.by_topic.setdefault(send.topic_name, {})[send] = None
+            if not send.holds_back_groups:
+                return
+
             self.last_number += 1
             self.numbers[send] = self.last_number
             for barrier in self._open_barriers():
@@ -103,19 +120,45 @@ class UnstoredSends:
             for barrier in self._open_barriers():
                 barrier.remove(sends)
             for send in sends:
-                self.numbers.pop(send, None)
+                self._unregister(send)
 
     def fail(self, send: FailedSend) -> None:
         """Leave a failed send to the barriers that exist now. It does not concern members that join later."""
         with self.lock:
             for barrier in self._open_barriers():
                 barrier.mark_failed(send)
-            self.numbers.pop(send, None)
+            self._unregister(send)
 
         if self.barriers:
             self.alert_members()
             # A member that waits for records must also wake up when the time to take the error is over.
             background.after(ERROR_GRACE_SECONDS, self.alert_members)
+
+    def _unregister(self, send: Send) -> None:
+        self.numbers.pop(send, None)
+        topic_sends = self.by_topic.get(send.topic_name)
+        if topic_sends is not None:
+            topic_sends.pop(send, None)
+            if not topic_sends:
+                del self.by_topic[send.topic_name]
+
+    def wait_for_outcomes(self, sends: Sequence[Send], deadline: Deadline) -> Send | None:
+        """Wait until each send is stored or has failed. At the deadline, return one that has no outcome."""
+        # All sends stop lingering before the first wait, so that they can share a commit.
+        for send in sends:
+            send.stop_lingering()
+
+        for send in sends:
+            while self.is_pending(send):
+                # `within` applies the deadline to any request that `wait` makes to a server, too.
+                calls.within(deadline, send.wait, deadline)
+                if deadline.passed() and self.is_pending(send):
+                    return send
+        return None
+
+    def is_pending(self, send: Send) -> bool:
+        """Return whether a send has no outcome yet."""
+        return send in self.by_topic.get(send.topic_name, ())
 
     def alert_members(self) -> None:
         """Have the members with failed sends call `check` before their next record, even if they are waiting."""
@@ -398,16 +441,9 @@ class SendBarrier:
 
     def _wait_for_outcomes(self, sends: Sequence[Send], deadline: Deadline) -> None:
         """Wait until each send is stored or has failed. Raises `KafkaTimeoutError` at the deadline."""
-        # All sends stop lingering before the first wait, so that they can share a commit.
-        for send in sends:
-            send.stop_lingering()
-
-        for send in sends:
-            while send in unstored_sends.numbers:
-                # `within` applies the deadline to any request that `wait` makes to a server, too.
-                calls.within(deadline, send.wait, deadline)
-                if deadline.passed() and send in unstored_sends.numbers:
-                    raise self._timeout_error(send)
+        late_send = unstored_sends.wait_for_outcomes(sends, deadline)
+        if late_send is not None:
+            raise self._timeout_error(late_send)
 
     def _timeout_error(self, send: Send) -> KafkaTimeoutError:
         return KafkaTimeoutError(

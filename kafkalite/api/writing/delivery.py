@@ -43,6 +43,7 @@ NOT_QUEUED: Final = -1
 
 _is_in_callback: Final = ContextVar("kafkalite.is_in_callback", default=False)
 """Whether a delivery's callback is running."""
+is_in_callback: Final = _is_in_callback.get
 
 
 class Pending(Protocol):
@@ -312,7 +313,7 @@ class PendingBatch:
         self.append: Append | None = None
         self.operation: Commit | None = None
         self.send: BatchSend | None = None
-        """What holds back the groups of this process. None once the batch is stored, and if it holds back none."""
+        """What groups and direct writes wait for. None in a transaction, and once the batch is stored."""
         self.owners: dict[object, SendOwner | None] | None = None
         """If a pool's handler has opened the batch: each record's owner by its token, which is None without `rows`."""
 
@@ -498,17 +499,39 @@ class PendingBatch:
 class BatchSend:
     """A producer's batch, as the groups of this process see it: a `Send` of `common.unstored_sends`."""
 
-    __slots__ = ("_backend", "_batch", "_is_raised_by_close", "_sender", "_taken", "stop_lingering")
+    __slots__ = (
+        "_backend",
+        "_batch",
+        "_is_raised_by_close",
+        "_sender",
+        "_taken",
+        "holds_back_groups",
+        "stop_lingering",
+        "topic_name",
+    )
 
     def __init__(self, batch: PendingBatch, backend: Backend, seal: Callable[[], None], sender: int | None) -> None:
         """`sender` is the thread that has opened the batch, or None for an event loop, whose tasks share a thread."""
         self.stop_lingering = seal
+        self.topic_name = batch.topic.name
+        self.holds_back_groups = not batch.is_done  # With `acks=0`, a batch is done from the start.
         self._batch = batch
         self._backend = backend
         self._sender = sender
         self._taken: set[int] = set()
         """The indexes of the records whose errors the program has taken."""
         self._is_raised_by_close = False
+
+    @property
+    def cluster_id(self) -> str:
+        return self._backend.admin.cluster_id()
+
+    def may_have_any(self, keys: set[bytes]) -> bool:
+        rows = self._batch.rows
+        columns = self._batch.columns
+        if rows or columns is None:
+            return not keys.isdisjoint(rows[_KEY::ROW] + rows[_TOKEN::ROW])
+        return not keys.isdisjoint([*(columns.keys or ()), *columns.schedule_ids])
 
     @property
     def destination(self) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from itertools import repeat
 from typing import Any, Final
 
+from kafkalite.api.writing import write_order
 from kafkalite.api.writing.delivery import ROW, PendingBatch
 from kafkalite.backend import Backend, Fetched, Source
 from kafkalite.common.encoder import RawColumns, TopicEncoder
@@ -121,6 +122,8 @@ class TopicView:
         return offset == UNCOMMITTED_OFFSET or (is_deleted and offset == NO_RECORD)
 
     def _look_up(self, source: Source, key: bytes, partition: int) -> Fetched | None:
+        # The commit would store the earlier sends of the key first, and then have a conflict with them.
+        write_order.store_sends_of_key(self._backend, self._topic.name, key)
         return self._backend.get(source, key, lambda _: partition)
 
     def _adopt_partitions(self) -> None:

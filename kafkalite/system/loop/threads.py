@@ -6,7 +6,7 @@ thread finishes its work even if the task that requested it is canceled.
     COMMITS      work that takes a lock of the store for a moment: appends, flushes, changes of the catalog
     MAINTENANCE  work that may take minutes, and must not delay commits
     GROUPS       a single thread for the groups of a server, which handles their requests in order
-    CALLBACKS    calls of groups that have callbacks: they wait for the loop, whose callback may wait for a commit
+    CALLBACKS    work that waits for the loop, which may wait for a commit: groups with callbacks, earlier sends
     READS        lookups, which never wait for a writer
 
 A server has more pools, so that no kind of request can occupy the threads of another (see `server.limits`):
