@@ -29,7 +29,7 @@ from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, TopicPartition
 from kafkalite.scalars import accepts_numpy
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.loop.threads import CALLBACKS, COMMITS, outcome
+from kafkalite.system.loop.threads import CALLBACKS, COMMITS, in_this_context, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 K = TypeVar("K")
@@ -311,7 +311,32 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     # Offsets
 
-    commit = in_call_queue(sync.ConsumerGroup.commit)
+    async def commit(
+        self,
+        offsets: Mapping[TopicPartition, int] | None = None,
+        *,
+        metadata: Mapping[TopicPartition, str] | None = None,
+    ) -> None:
+        """Store this process's earlier sends, then commit offsets and wait for the result (Kafka's `commitSync`).
+
+        Args:
+            offsets: The next offset to read, by partition. `None` commits all delivered records, including the
+                in-flight one. After `poll` or `batches`, that is the whole batch. Inside a loop over the batch, it is
+                only the records before the current one, until the loop is at the last record.
+            metadata: Strings to store with `offsets`, by partition.
+
+        Raises:
+            FencedMemberError: This member does not own all the partitions, or lost one after its records were
+                delivered. Nothing was committed.
+            TransactionStateError: An open transaction controls this member's offsets.
+            DeliveryError: An earlier send of this process has failed, and its error was not taken.
+            KafkaTimeoutError: Earlier sends were not stored within 30 s, or the broker did not respond in time.
+        """
+        group = self._checked_sync()
+        # If this task is canceled, it leaves its loop over the batch, maybe before the thread begins the commit.
+        limits = group._commit_limits()
+        await self._call_queue.call(in_this_context(partial(group._commit, offsets, metadata, limits)))
+
     committed = in_call_queue(sync.ConsumerGroup.committed)
     position = in_call_queue(sync.ConsumerGroup.position)
 

@@ -16,6 +16,7 @@ from functools import partial
 from itertools import chain, repeat, starmap
 from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
+from kafkalite.api.groups.batch_loops import BatchLoops
 from kafkalite.api.handle import Owner
 from kafkalite.backend import Fetched, Reader, Source
 from kafkalite.errors import DeserializationError
@@ -50,6 +51,7 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
     """
 
     __slots__ = (
+        "_loops",
         "headers",
         "keys",
         "leader_epoch",
@@ -73,6 +75,8 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
         self.headers = columns.headers
         self.keys: Sequence[K | None] = keys
         self.values: Sequence[V] = values
+        self._loops: BatchLoops | None = None
+        """The unfinished loops over this batch, if `ConsumerGroup.batches` has returned it."""
 
     def __len__(self) -> int:
         return len(self.values)
@@ -102,17 +106,26 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
         return _new_tuple(Record, fields)
 
     def __iter__(self) -> Iterator[Record[K, V]]:
+        timestamps = iter(self.timestamps_ms)
         rows = zip(
             repeat(self.topic),
             repeat(self.partition),
             self.offsets,
-            self.timestamps_ms,
+            timestamps,
             self.keys,
             self.values,
             self.headers,
         )
         # This is `Record(*row) for row in rows`, entirely in C. Unlike `map`, `starmap` reuses the tuple of arguments.
-        return starmap(_new_tuple, zip(repeat(Record), rows))  # noqa: RUF058
+        records = starmap(_new_tuple, zip(repeat(Record), rows))  # noqa: RUF058
+        if self._loops is None:
+            return records
+        return self._loops.track(records, self, timestamps)
+
+    def __reversed__(self) -> Iterator[Record[K, V]]:
+        if self._loops is None:
+            return super().__reversed__()
+        return self._loops.track_reversed(self)
 
 
 def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:

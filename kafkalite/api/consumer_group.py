@@ -17,6 +17,9 @@ A loop receives its records in *runs*: consecutive records of one partition that
 (`groups.in_flight`). The backend's `Member` stores the confirmed positions and commits them. When the group changes, it
 interrupts the run, and applies the change before the next one. It identifies each partition by an opaque *key*.
 
+`poll` and `batches` deliver a whole batch at once. While the program is in a loop over it (`groups.batch_loops`), a
+commit stops before that loop's current record, and a transaction is refused, because it needs the exact position.
+
 After a transaction that failed, or a commit whose outcome is unknown, the positions in memory mean nothing. The member
 must *rewind* to the committed offsets. Until that has succeeded, it delivers nothing, commits nothing and applies no
 change of the group.
@@ -42,6 +45,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar, Unpack, overload
 
 from kafkalite.api.batches import RecordBatch, decode_batch, runs, unshare_columns
+from kafkalite.api.groups.batch_loops import BatchLoops, PolledRecords
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
@@ -169,6 +173,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._sends = SendBarrier(f"group {group_id!r}")
         """Keeps offsets from being committed before the earlier sends of this process are stored."""
         self._in_flight: InFlight | InFlightBatch | None = None
+        self._batch_loops: BatchLoops | None = None
+        """The loops over the batch of the last request. Unlike `_in_flight`, they outlast a rewind or a seek."""
         self._taking_from: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
         self._requester: object = None
@@ -327,7 +333,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             return
 
         # An async requester refers to this group, and that cycle would keep the member's file mapped.
-        self._member = self._in_flight = self._requester = None
+        self._member = self._in_flight = self._batch_loops = self._requester = None
         enclosing.on_next_entry.pop(id(self), None)
         self._sends.close()
         member.leave(is_final=is_final)
@@ -485,11 +491,16 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         check_timeout(timeout)
         self._closer.check_open()
 
-        batch = self._next_batch(POLL, None, limit, Deadline(timeout))
-        return [] if batch is None else list(batch)
+        batch = self._take_batch(POLL, None, limit, Deadline(timeout))
+        if batch is None:
+            return []
 
-    @lifecycle.resumable
-    def _next_batch(
+        # Given the batch itself, the list would make two slow calls of its `__len__`.
+        records = PolledRecords(iter(batch))
+        records._loops = self._batch_loops
+        return records
+
+    def _take_batch(
         self, requester: object, ends: Ends, limit: int | None, deadline: Deadline, timer: BatchTimer | None = None
     ) -> RecordBatch[K, V] | None:
         """Confirm the requester's previous batch, and return the next one. Returns None at the end, or the deadline."""
@@ -500,12 +511,19 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 return None
 
             fetched, batch = next_records
-            unshare_columns(batch)
             self._in_flight = InFlightBatch(self._taking_from, fetched)
+            self._batch_loops = BatchLoops()
+            # The program never sees the batch of a poll, only a list of its records.
+            if requester is not POLL:
+                unshare_columns(batch)
+                batch._loops = self._batch_loops
             return batch
 
         # `_closer` has suppressed an error, because another thread has closed the group.
         return None
+
+    # The iterators of `batches` need this guard. `poll` has its own, and saves the cost of a second one.
+    _next_batch = lifecycle.resumable(_take_batch)
 
     @lifecycle.resumable
     def _next_run(
@@ -563,6 +581,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._check_delivery()
         self._store_position(confirms=self._requester in (requester, ANY_REQUESTER))
         self._requester = requester
+        self._batch_loops = None
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None = None) -> Ends:
         """Return the current end of each subscribed partition, or None to read without an end."""
@@ -775,7 +794,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         Args:
             offsets: The next offset to read, by partition. `None` commits all delivered records, including the
-                in-flight one. After `poll` or `batches`, that is the whole batch, so commit only after its last record.
+                in-flight one. After `poll` or `batches`, that is the whole batch. Inside a loop over the batch, it is
+                only the records before the current one, until the loop is at the last record.
             metadata: Strings to store with `offsets`, by partition.
 
         Raises:
@@ -785,6 +805,24 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             DeliveryError: An earlier send of this process has failed, and its error was not taken.
             KafkaTimeoutError: Earlier sends were not stored within 30 s, or the broker did not respond in time.
         """
+        self._commit(offsets, metadata, self._commit_limits())
+
+    def _commit_limits(self) -> dict[InFlightBatch, int]:
+        """Return the in-flight batch with the offset to commit, if the program is in a loop over it. Takes no lock."""
+        batch = self._in_flight
+        loops = self._batch_loops
+        if not loops or not isinstance(batch, InFlightBatch):
+            return {}
+        return {batch: loops.commit_limit(batch.position(confirms=True))}
+
+    @lifecycle.call
+    def _commit(
+        self,
+        offsets: Mapping[TopicPartition, int] | None,
+        metadata: Mapping[TopicPartition, str] | None,
+        limits: Mapping[InFlightBatch, int],
+    ) -> None:
+        """Commit, given the `_commit_limits` at the time of the program's call."""
         with _Call(self):
             member = self._checked_member()
             self._refuse_transaction("commit()")
@@ -801,18 +839,28 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 member.commit(offsets_by_key, metadata_by_key, is_explicit=True)
                 return
 
-            self._warn_of_commits_within_a_batch()
-            member.commit(self._delivered_offsets(member), {}, is_explicit=False)
+            in_flight = self._in_flight
+            delivered_offsets = self._delivered_offsets(member)
+            if isinstance(in_flight, InFlightBatch) and in_flight in limits:
+                # A second loop over the batch must not take back what the first one has committed.
+                offset = max(limits[in_flight], in_flight.position(confirms=False))
+                member.commit(delivered_offsets | {in_flight.partition: offset}, {}, is_explicit=False)
+                in_flight.commit_up_to(offset)
+            else:
+                self._warn_of_commits_within_a_batch()
+                member.commit(delivered_offsets, {}, is_explicit=False)
+                if in_flight is not None:
+                    in_flight.commit()
+
             # The member sets this flag when it loses a partition with uncommitted records. If it stayed set, the next
             # transaction would fail.
             member.has_forfeited = False
-            if self._in_flight is not None:
-                self._in_flight.commit()
 
     def _warn_of_commits_within_a_batch(self) -> None:
         """Warn a program that seems to commit each record of a batch, although its first commit has covered them all.
 
-        An error would be worse: it would stop the program in the middle of a batch that is already committed.
+        Its loop is one that the group cannot see, as over `sorted(batch)` or `batch.values`. An error would be worse:
+        it would stop the program in the middle of a batch that is already committed.
         """
         batch = self._in_flight
         if self._is_worker or not isinstance(batch, InFlightBatch):
@@ -820,10 +868,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         if batch.commit_count == MAX_COMMITS_OF_A_BATCH and len(batch.offsets) > 1:
             warn_caller(
-                f"group {self.group_id!r} keeps committing the same {len(batch.offsets)} records. A commit or a "
-                "transaction covers all records that poll() or batches() has returned, so a crash would lose those "
-                "that are not processed yet. Commit once after the last record of each batch, or iterate with "
-                "`for record in group`, where a commit covers only the records so far"
+                f"group {self.group_id!r} keeps committing the same {len(batch.offsets)} records. Except in a loop "
+                "directly over the result of poll() or batches(), a commit or a transaction covers all of it, so a "
+                "crash would lose the records that are not processed yet. Commit once after the last record of each "
+                "batch, or iterate with `for record in group`, where a commit covers only the records so far"
             )
 
     def _refuse_transaction(self, call: str) -> None:
@@ -1012,6 +1060,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             member = self._checked_member()
             if self._transaction_member is not None:
                 raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
+            self._refuse_unfinished_loop()
             self._warn_of_commits_within_a_batch()
 
             # Apply the group's changes before the partitions are held, but not if that could release the partition of
@@ -1024,6 +1073,15 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._transaction_member = member
             member.hold(True)
 
+    def _refuse_unfinished_loop(self) -> None:
+        """Refuse a transaction inside a loop over a batch. An iterator does not tell which records are processed."""
+        if self._batch_loops:
+            raise TransactionStateError(
+                f"a transaction with group {self.group_id!r} covers the whole batch from poll() or batches(), but a "
+                "loop or an iterator over that batch is unfinished. For one transaction per record, use `for record in "
+                "group.records():`. For one per batch, put `with store.transaction(group):` around the loop"
+            )
+
     def _transaction_offsets(self) -> MemberOffsets | None:
         """Return the offsets for the transaction to commit, if any. Raises `FencedMemberError`, `ClosedError`."""
         with _Call(self):
@@ -1035,6 +1093,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                     "were delivered, and other members get those records: iterate again, and begin the transaction "
                     "before you take records"
                 )
+            # The loop may have begun inside the transaction.
+            self._refuse_unfinished_loop()
 
             if self._offsets_in_doubt is not None:
                 return None

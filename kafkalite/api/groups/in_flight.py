@@ -128,6 +128,7 @@ class InFlightBatch:
         self.offsets = fetched.columns.offsets
         self._start = self.offsets[0]
         self.commit_count = 0
+        """How often the batch was committed outside a loop over it."""
 
     def position(self, *, confirms: bool) -> int:
         """Return the offset after the batch, or without `confirms` that of its first uncommitted record."""
@@ -139,6 +140,10 @@ class InFlightBatch:
         """Mark the batch as processed."""
         self._start = self.position(confirms=True)
         self.commit_count += 1
+
+    def commit_up_to(self, offset: int) -> None:
+        """Mark the records before this offset as processed."""
+        self._start = offset
 
     def interrupt(self) -> None:
         """Do nothing: the records were all delivered together."""

@@ -186,7 +186,7 @@ async def test_records_fetched_for_a_canceled_task_are_redelivered(path: Path) -
             async with store.consumer_group(kind, [topic]) as group:
                 records = aiter(group)
                 batches = group.batches()
-                name = "_next_run" if kind == "records" else "_next_batch"
+                name = {"records": "_next_run", "poll": "_take_batch", "batches": "_next_batch"}[kind]
                 with _slow(group, name) as (has_taken, go_on):
                     task = asyncio.create_task(_take(kind, group, records, batches))
                     await soon(has_taken.is_set)

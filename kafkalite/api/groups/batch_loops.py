@@ -1,0 +1,100 @@
+"""Tracks a program's loops over a batch from `poll` or `batches`, so that no commit passes the records ahead of them.
+
+A *loop* is any iterator over the batch. It is *unfinished* until it has raised StopIteration, or the program has
+dropped it, as `break` and `next(iter(batch))` do. Its *current* record is the one that it has returned last. That
+record may not be processed yet: `itertools.groupby`, for example, reads one record ahead.
+
+No Python code runs for each record. A loop's progress is read from its *cursor*, a built-in iterator that advances with
+it and knows how many items it has left.
+"""
+
+import weakref
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from operator import length_hint
+from typing import Any, TypeVar
+
+from kafkalite.model import Record
+
+T = TypeVar("T")
+
+
+class _Loop(list[Iterator[Any]]):
+    """The input of the `chain` that the program iterates over. Its only item is the iterator of the records."""
+
+    __slots__ = ("__weakref__", "batch", "cursor")
+    batch: Sequence[Any]
+    """The records, in the order of this loop."""
+    cursor: Iterator[Any]
+
+    def commit_limit(self, end_offset: int) -> int:
+        """Return the lowest offset among the current record and those ahead, or `end_offset` at the last record."""
+        remaining_count = length_hint(self.cursor)
+        if not remaining_count:
+            return end_offset
+
+        current_index = max(0, len(self.batch) - remaining_count - 1)
+        if not isinstance(self.batch, list):
+            current_record: Record[Any, Any] = self.batch[current_index]
+            return current_record.offset
+
+        # The program may have sorted a list, or put other objects in it, which could stand for any record.
+        return min([item.offset if type(item) is Record else 0 for item in self.batch[current_index:]])
+
+
+class BatchLoops(list["weakref.ref[_Loop]"]):
+    """The unfinished loops over one batch."""
+
+    __slots__ = ()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Leave the loops out of a pickled batch."""
+        return BatchLoops, ()
+
+    def track(self, records: Iterator[T], batch: Sequence[T], cursor: Iterator[Any]) -> Iterator[T]:
+        """Return an iterator over `records` that is in this list until it is finished."""
+        # `_Loop` has no `__init__`, whose call would be a noticeable part of the cost of a small batch.
+        loop = _Loop((records,))
+        loop.batch = batch
+        loop.cursor = cursor
+
+        # Only the chain refers to `loop`, and it releases its input both when it is exhausted and when it is dropped.
+        self.append(weakref.ref(loop, self.remove))
+        return chain.from_iterable(loop)
+
+    def track_reversed(self, batch: Sequence[T]) -> Iterator[T]:
+        """Return an iterator from the last record to the first that is in this list until it is finished."""
+        reversed_batch = batch[::-1]
+        records = iter(reversed_batch)
+        return self.track(records, reversed_batch, records)
+
+    def commit_limit(self, end_offset: int) -> int:
+        """Return the highest offset that all loops allow a commit to store. `end_offset` is that of the batch."""
+        limit = end_offset
+        for reference in self.copy():
+            loop = reference()
+            if loop is not None:
+                limit = min(limit, loop.commit_limit(end_offset))
+        return limit
+
+
+class PolledRecords(list[T]):
+    """The list that `ConsumerGroup.poll` returns."""
+
+    _loops: BatchLoops | None = None
+    """None in a list that other code has built with `type(records)(...)`, as `dataclasses.asdict` does."""
+
+    def __iter__(self) -> Iterator[T]:
+        records = list.__iter__(self)
+        if self._loops is None:
+            return records
+        return self._loops.track(records, self, records)
+
+    def __reversed__(self) -> Iterator[T]:
+        if self._loops is None:
+            return list.__reversed__(self)
+        return self._loops.track_reversed(self)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and copy as a plain list."""
+        return list, (self.copy(),)
