@@ -23,8 +23,8 @@ class _Loop(list[Iterator[Any]]):
     """The input of the `chain` that the program iterates over. Its only item is the iterator of the records."""
 
     __slots__ = ("__weakref__", "batch", "cursor")
-    batch: Sequence[Any]
-    """The records, in the order of this loop."""
+    batch: Any
+    """A `RecordBatch` or a list, with the records in the order of this loop."""
     cursor: Iterator[Any]
 
     def commit_limit(self, end_offset: int) -> int:
@@ -33,13 +33,14 @@ class _Loop(list[Iterator[Any]]):
         if not remaining_count:
             return end_offset
 
-        current_index = max(0, len(self.batch) - remaining_count - 1)
-        if not isinstance(self.batch, list):
-            current_record: Record[Any, Any] = self.batch[current_index]
-            return current_record.offset
-
-        # The program may have sorted a list, or put other objects in it, which could stand for any record.
-        return min([item.offset if type(item) is Record else 0 for item in self.batch[current_index:]])
+        current_and_ahead = slice(-remaining_count - 1, None)
+        if isinstance(self.batch, list):
+            # The program may have put other objects in the list, which could stand for any record.
+            offsets = [item.offset if type(item) is Record else 0 for item in self.batch[current_and_ahead]]
+        else:
+            offsets = self.batch.offsets[current_and_ahead]
+        # The program may also have sorted the records.
+        return min(offsets, default=0)
 
 
 class BatchLoops(list["weakref.ref[_Loop]"]):

@@ -172,6 +172,14 @@ def test_a_commit_follows_a_list_that_was_sorted_and_filtered(group: Group) -> N
 
 
 @only("file")
+def test_a_commit_does_not_depend_on_the_list_of_values(group: Group) -> None:
+    batch: Any = next(group.batches())
+    batch.values.extend([7, 8])
+
+    assert commit_each(group, batch) == [0, 1, 2, 3, 5]
+
+
+@only("file")
 def test_a_commit_does_not_pass_other_objects_in_the_list(group: Group) -> None:
     records: list[Any] = group.poll(None)
     records[:] = [record.value for record in records]
