@@ -280,14 +280,10 @@ def _fill(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any], load: Load) 
     """Write the records that `consume` will read. This is not measured."""
     values = load.values()
     with progress_callback("writing", "items") as on_progress, store.producer() as producer:
-
-        def watched() -> Iterator[bytes]:
-            for number in range(load.num_records):
-                if number % FILL_STEP == 0:
-                    on_progress(number, load.num_records)
-                yield values[number % len(values)]
-
-        producer.send_many(topic, watched())
+        for start in range(0, load.num_records, FILL_STEP):
+            on_progress(start, load.num_records)
+            numbers = range(start, min(start + FILL_STEP, load.num_records))
+            producer.send_many(topic, [values[number % len(values)] for number in numbers])
 
 
 def _consumed(topic: kafkalite.Topic[Any, Any], expected: int) -> Result:
