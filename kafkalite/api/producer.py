@@ -321,7 +321,10 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             lifecycle.refuse_handler()
         if may_be_enclosed():
             self._refuse_enclosed("send")
-        target = self._targets.get(topic)
+        try:
+            target = self._targets[topic]  # This is faster than `get`.
+        except KeyError:
+            target = None
         if target is None:
             target = self._target(topic)
 
