@@ -4,7 +4,7 @@ A program follows the guides, except for the mistakes that it encloses in `with 
 0, which the model never expects. It calls `point()` wherever it may fail. Its lines are written for asyncio, and the
 blocking version drops `async` and `await`.
 
-Outputs have keys that nothing deletes. An `autocommit` block has a key of its own, so that it causes no conflict.
+Outputs have keys that nothing deletes.
 """
 
 import random
@@ -12,11 +12,12 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from tests.integration.stress.programs.model import AUTOCOMMIT_KEY
+
 Lines = list[str]
 
 KEYS: Final = ("'a'", "'a'", "'a'", "'b'")
 """One key is the most frequent, so that steps often meet."""
-LOG_KEY: Final = "'log'"
 AN_HOUR_MS: Final = 3_600_000
 POINT: Final = "point()"
 COMMIT: Final = "await group.commit()"
@@ -181,7 +182,7 @@ class Generator:
                     lines.append(self._rng.choice([*LOOKUPS, TRANSACTION_LOOKUP]).format(key=key))
                 case "autocommit":
                     statement = self._rng.choice(["with", "async with"])
-                    lines += block(f"{statement} store.autocommit()", *self._plain_step(LOG_KEY))
+                    lines += block(f"{statement} store.autocommit()", *self._plain_step(repr(AUTOCOMMIT_KEY)))
                 case "mistake":
                     lines += refused(*self._bypassing_write(key))
         return [*lines, POINT]

@@ -12,9 +12,11 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from kafkalite import Record
-from kafkalite.errors import OffsetConflictError, TransactionStateError
+from kafkalite.errors import TransactionStateError
 
 INPUT_COUNT: Final = 6
+AUTOCOMMIT_KEY: Final = "log"
+"""The key of all `autocommit` blocks. No transaction reads it, so they cause no conflict."""
 
 Way = Literal["direct", "buffered", "streamed", "transaction"]
 """How a record is written. It is "streamed" while `send_many` is still taking items from its iterable."""
@@ -39,8 +41,7 @@ class Model:
         self.writes: list[Write] = []
         self.counts = Counter[str]()
         self._uncommitted: list[Write] = []
-        self._stale_lookups: set[str] = set()
-        """The kinds of lookup that have missed a buffered send since the last transaction began."""
+        self._is_in_transaction = False
 
     # The program calls these methods.
 
@@ -70,21 +71,17 @@ class Model:
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """Enclose a transaction's block. It may have a conflict only if it has missed one of the program's sends."""
-        self._stale_lookups.clear()
+        """Enclose a transaction's block."""
+        self._is_in_transaction = True
         try:
             yield
-        except OffsetConflictError:
-            assert self._stale_lookups, "a conflict without a cause"
-            self.counts["conflicts"] += 1
-        else:
-            if self._uncommitted:
-                assert "get" not in self._stale_lookups, "a transaction was committed after an outdated get"
             self.writes += self._uncommitted
         finally:
+            self._is_in_transaction = False
             self._uncommitted = []
 
     def aborted(self) -> None:
+        self._is_in_transaction = False
         self._uncommitted = []
 
     @contextmanager
@@ -107,9 +104,10 @@ class Model:
     def _check_lookup(self, kind: str, key: str, values: list[int], select: Callable[[list[Any]], list[int]]) -> None:
         own_values = [write.value for write in self._uncommitted if write.key == key]
         allowed = [select(history + own_values) for history in self._possible_histories(key)]
+        if self._is_in_transaction and key != AUTOCOMMIT_KEY:
+            # A transaction that missed a buffered send would lose that update.
+            allowed = allowed[-1:]
         assert values in allowed, f"the {kind} of key {key!r} is {values}, instead of one of {allowed}"
-        if values != allowed[-1]:
-            self._stale_lookups.add(kind)
 
     def poll_timeout(self) -> float | None:
         """Let a poll wait as long as input is left, so that no program depends on the machine's speed."""
@@ -120,7 +118,8 @@ class Model:
 
     def check_stored(self, records: list[Record[str, int]]) -> None:
         """Check that each key has its writes in order, and nothing that was refused or aborted."""
-        self._uncommitted = []
+        # A kill may have left a transaction open.
+        self.aborted()
         for key in {item.key for item in [*records, *self.writes]}:
             self.check_history(key, [record.value for record in records if record.key == key])
 
