@@ -7,8 +7,9 @@ Readers get `nothing_yet` as their way to wait. It raises instead of sleeping, a
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import Future
+from contextlib import nullcontext
 from datetime import datetime, timedelta
 from functools import partial
 from types import EllipsisType
@@ -77,8 +78,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         self.name: str = topic.name
         self.key_serde: BatchSerde[K] = topic.key_serde
         self.value_serde: BatchSerde[V] = topic.value_serde
-        self._waiting_appends = 0
-        """The number of appends that wait for earlier sends."""
+        self._waiting_appends: set[asyncio.Task[None] | None] = set()
+        """The tasks of the appends that wait for earlier sends."""
         self._append_order = asyncio.Lock()
         """Keeps those appends in order, because asyncio's locks are fair."""
 
@@ -150,7 +151,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
         Like every write without a producer, it first stores this process's earlier sends to the topic. Inside a
         transaction, use `Transaction.send` instead.
 
-        Concurrent appends share a commit. If the task is canceled, the record may still be stored.
+        Concurrent appends share a commit. Canceling the task does not withdraw the record.
 
         Args:
             value: The record's value. `None` is a tombstone, if the value type allows it.
@@ -226,7 +227,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     ) -> OffsetRanges:
         """Append records atomically and wait until they are committed. On Apache Kafka, this uses a transaction.
 
-        If the task is canceled, the records may still be stored.
+        Canceling the task does not withdraw the records.
 
         Args:
             values: The records' values. A generator that makes a group confirm records raises
@@ -285,36 +286,35 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
 
     append_table = in_own_thread(sync.Topic.append_table)
 
-    async def _commit(self, commit: Commit) -> None:
+    def _commit(self, commit: Commit) -> Awaitable[object]:
         """Have a thread write a commit together with those of other tasks, after the earlier sends to the topic."""
-        if self._waiting_appends or self.name in unstored_sends.by_topic:
-            await self._wait_for_turn(commit)
-
-        payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
-        await self._appender.submit(commit, payload_bytes)
-
-    async def _wait_for_turn(self, commit: Commit) -> None:
-        # Sends that are called from now on are later ones. Waiting for them too would take a flush for each append.
-        earlier_sends = write_order.EarlierSends(self._context.backend, write_order.targets_of(commit))
-        deadline = Deadline(DEFAULT_TIMEOUT)
-
-        async def store_earlier_sends() -> None:
-            if earlier_sends.are_pending():
-                await self._context.threads.call(partial(earlier_sends.store, deadline), CALLBACKS)
-
-        if all(map(write_order.deleted_keys, commit.appends)):
-            # In a full store, the waiting appends need this deletion to make room.
-            await store_earlier_sends()
-            return
+        if not self._waiting_appends and self.name not in unstored_sends.by_topic:
+            return self._submit(commit)
 
         if not self._waiting_appends:
             self._append_order = asyncio.Lock()  # The previous lock may belong to another event loop.
-        self._waiting_appends += 1
-        try:
-            async with self._append_order:
-                await store_earlier_sends()
-        finally:
-            self._waiting_appends -= 1
+        earlier_sends = write_order.EarlierSends(self._context.backend, write_order.targets_of(commit))
+
+        # The wait has a task of its own, so that canceling the caller does not withdraw the records.
+        task = asyncio.create_task(self._commit_after(earlier_sends, commit))
+        self._waiting_appends.add(task)
+        task.add_done_callback(self._waiting_appends.discard)
+        return asyncio.shield(task)
+
+    async def _commit_after(self, earlier_sends: write_order.EarlierSends, commit: Commit) -> None:
+        deadline = Deadline(DEFAULT_TIMEOUT)
+        # In a full store, the appends that are waiting need a deletion to make room, so it does not wait for them.
+        is_deletion = all(map(write_order.deleted_keys, commit.appends))
+        async with nullcontext() if is_deletion else self._append_order:
+            if earlier_sends.are_pending():
+                await self._context.threads.call(partial(earlier_sends.store, deadline), CALLBACKS)
+
+        self._waiting_appends.discard(asyncio.current_task())
+        await self._submit(commit)
+
+    def _submit(self, commit: Commit) -> Awaitable[object]:
+        payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
+        return self._appender.submit(commit, payload_bytes)
 
     async def scheduled(self) -> AsyncIterator[ScheduledRecord[K, V]]:
         """List the records that are waiting for their due time, the earliest first.
