@@ -116,7 +116,8 @@ def test_a_conflict_on_another_key_loses_no_row(engine: sa.Engine, store: Store)
 
     def publish_with_one_conflict(tx: Transaction, kind: str, payload: dict[str, str]) -> None:
         if tx.get(prices, b"tea") is None:
-            prices.append(b"3", key=b"tea")
+            with store.autocommit():
+                prices.append(b"3", key=b"tea")
         publish(tx, kind, payload)
 
     outbox.Relay(engine, store, publish_with_one_conflict).run(burst=True)

@@ -163,12 +163,12 @@ def test_records_share_a_batch_and_keyless_records_are_sticky(store: Store) -> N
     assert all(end for end in topic.end_offsets().values())
 
 
-def test_an_append_does_not_wait_for_earlier_sends(store: Store) -> None:
+def test_an_append_follows_earlier_sends(store: Store) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR) as producer:
         producer.send(topic, b"sent")
         topic.append(b"appended")
-    assert values(topic) == [b"appended", b"sent"]
+    assert values(topic) == [b"sent", b"appended"]
 
 
 # Where it goes

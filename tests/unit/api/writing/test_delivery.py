@@ -3,6 +3,7 @@
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from typing import Any
 
 import pytest
@@ -177,13 +178,13 @@ def test_a_failure_calls_back_too(store: Store) -> None:
 @pytest.mark.parametrize("acks", [0, "0"])
 def test_without_acknowledgement_deliveries_are_done_at_once_and_know_no_offset(store: Store, acks: Any) -> None:
     topic = store.topic("t")
-    called: list[Any] = []
+    called: Future[object] = Future()
     with store.producer(linger_ms=AN_HOUR, acks=acks) as producer:
         delivery = producer.send(topic, b"v", timestamp_ms=7)
-        delivery.add_done_callback(called.append)
+        delivery.add_done_callback(called.set_result)
         assert delivery.done()
         assert delivery.result(0) == RecordMetadata("t", 0, -1, 7)
-        assert called == [delivery]
+        assert called.result(60) is delivery  # Callbacks run in another thread.
         assert [record.value for record in topic.read()] == []
     assert [record.value for record in topic.read()] == [b"v"]
 
