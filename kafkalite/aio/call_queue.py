@@ -97,6 +97,7 @@ class CallQueue:
         self._queue: list[_QueuedCall] = []
         self._unfinished_count = 0
         self._has_runner = False
+        self._runner_ident: int | None = None
 
         self._canceled: set[Future[Any]] = set()
         """The futures of the unfinished calls whose tasks have been canceled."""
@@ -117,6 +118,10 @@ class CallQueue:
     def is_closed(self) -> bool:
         """Whether the store is being closed, so that no call can begin."""
         return self._context.threads.is_closed
+
+    def is_runner(self) -> bool:
+        """Return whether the caller is part of a queued call, so that all earlier ones have finished."""
+        return self._runner_ident == threading.get_ident()
 
     # In the event loop
 
@@ -226,7 +231,9 @@ class CallQueue:
         """Remove the first call from the queue. If there is none, the next `begin` has to start another runner."""
         with self._changed:
             if self._queue:
+                self._runner_ident = threading.get_ident()
                 return self._queue.pop(0)
+            self._runner_ident = None
             self._has_runner = False
             return None
 

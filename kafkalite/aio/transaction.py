@@ -13,7 +13,7 @@ waits for the writes. If one has failed and the program has not received the err
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from types import TracebackType
@@ -32,7 +32,7 @@ from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.backend import Commit
-from kafkalite.errors import ConfigError, KafkaliteError, TransactionStateError, noted_on
+from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, TransactionStateError, noted_on
 from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.scalars import accepts_numpy
@@ -153,6 +153,18 @@ class Transaction(metaclass=AnswersHabits):
             return
         with noted_on(error, "aborting the transaction"):
             await shielded_outcome(self._call_queue.begin(commit_or_abort))
+
+    def _block_until_written(self) -> None:
+        """Wait for the writes so far, which a lookup through a blocking topic must see."""
+        queued_write = self._last_queued_write
+        if queued_write is None or self._call_queue.is_runner():
+            return
+
+        if wait([queued_write], self._sync._max_block).not_done:
+            raise KafkaTimeoutError(
+                "the lookup has to see an earlier write of its transaction, which has not finished within "
+                "max_block_ms: await that write first"
+            )
 
     async def _finish_writes(self) -> BaseException | None:
         """Wait for the writes so far. Return the first error that the program has not received, if there is one."""

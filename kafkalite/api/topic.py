@@ -693,9 +693,15 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         return lookup[0]
 
     def _enclosing_transaction(self) -> "Transaction | None":
+        """Return the transaction that a lookup goes through, if any, once it has all writes that were called."""
         self._handle.check_open()
         scope = enclosing.scope_of(self._backend)
-        return None if scope is None else cast("Transaction | None", scope.transaction)
+        if scope is None:
+            return None
+
+        if async_transaction := scope.async_transaction:
+            async_transaction._block_until_written()
+        return cast("Transaction | None", scope.transaction)
 
     def _try_get(self, key: K | None, partition: int | None) -> tuple[Record[K, V] | None, ...] | None:
         """Do the common case of `get` through the accelerator, which never waits for a flush.

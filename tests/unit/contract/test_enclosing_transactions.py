@@ -1,5 +1,6 @@
 """Nothing inside a transaction's block bypasses it, as in sqlite3: writes are refused, and lookups read through it."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -9,7 +10,8 @@ from uuid import uuid4
 
 import pytest
 
-from kafkalite import Store, TopicPartition
+import kafkalite
+from kafkalite import Store, TopicPartition, aio
 from kafkalite.errors import ConfigError, OffsetConflictError, TransactionStateError
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
 
@@ -111,6 +113,20 @@ def test_get_reads_through_the_transaction(store: Store) -> None:
             tx.send(totals, previous + 1, key="home")
 
     assert value_of(totals.get("home")) == 5
+
+
+@on_kafkalite
+@pytest.mark.real_time
+def test_a_blocking_lookup_sees_asyncio_sends_that_were_not_awaited(target: str) -> None:
+    async def count(totals: Any) -> None:
+        async with aio.connect(target) as store, store.transaction() as tx:
+            sends = [tx.send(totals, (value_of(totals.get("a")) or 0) + 1, key="a") for _ in range(10)]
+            assert values(totals.read(key="a")) == list(range(1, 11))
+            assert value_of(await tx.apply(lambda _: totals.get("a"))) == 10
+            await asyncio.gather(*sends)
+
+    with kafkalite.connect(target) as blocking_store:
+        asyncio.run(count(table_of(blocking_store)))
 
 
 @on_kafkalite
