@@ -862,13 +862,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         stored_reader = self._stored_reader(partition, key, start, until, timeout, wait)
         return TransactionKeyReader(stored_reader, _sent_since(start, sent_records))
 
-    def _history_in_transaction(self, key: K, partition: int | None) -> list[Fetched]:
+    def _history_in_transaction(self, key: K, partition: int | None, last_count: int | None = None) -> list[Fetched]:
         """Read a key through the enclosing transaction, if any. Return the records that it has sent with that key."""
         transaction = self._enclosing_transaction()
         if transaction is not None:
             with transaction._lock:
                 if transaction._scope.is_active():
-                    return transaction._read_history(self, key, partition)
+                    return transaction._read_history(self, key, partition, last_count)
         return []
 
     def _stored_reader(
@@ -1015,7 +1015,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         if key is None or n == 0 or not may_be_enclosed():
             return self._stored_tail_reader(n, key, wait)
 
-        sent_records = self._history_in_transaction(key, None)[-n:]
+        sent_records = self._history_in_transaction(key, None, n)
         stored_reader = self._stored_tail_reader(n - len(sent_records), key, wait)
         return TransactionKeyReader(stored_reader, sent_records)
 

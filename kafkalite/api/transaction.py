@@ -456,7 +456,7 @@ class Transaction(metaclass=AnswersHabits):
             return None
         return next(decode_records(fetched))
 
-    def _read_history(self, topic: Topic[K, V], key: K, partition: int | None) -> list[Fetched]:
+    def _read_history(self, topic: Topic[K, V], key: K, partition: int | None, last_count: int | None) -> list[Fetched]:
         """Return the records of a key that were sent so far. With a key index, the key becomes a precondition.
 
         The caller holds `_lock`, and reads the stored records afterward. If those are newer than the precondition, the
@@ -474,9 +474,12 @@ class Transaction(metaclass=AnswersHabits):
             view.get(source, encoder, raw_key, partition)
             if partition is None:
                 partition = encoder.partition_of(raw_key)
+        else:
+            # A producer's records belong between the stored ones and those of this transaction.
+            write_order.store_sends_of_key(self._backend, state.name, raw_key)
 
         partitions = range(state.partition_count) if partition is None else [partition]
-        return view.sent_records(source, raw_key, partitions)
+        return view.sent_records(source, raw_key, partitions, last_count)
 
     def _view(self, topic: TopicState) -> TopicView:
         if topic not in self._views:

@@ -103,13 +103,16 @@ class TopicView:
             return None
         return _as_fetched(source, key_partition, key, sent_record)
 
-    def sent_records(self, source: Source, key: bytes, partitions: Iterable[int]) -> list[Fetched]:
-        """Return each record of a key that the transaction has sent to these partitions, including tombstones."""
-        return [
-            _as_fetched(source, partition, key, record)
-            for partition in partitions
-            for record in self._writes.get((partition, key), ())
-        ]
+    def sent_records(
+        self, source: Source, key: bytes, partitions: Iterable[int], last_count: int | None
+    ) -> list[Fetched]:
+        """Return the records of a key that were sent to these partitions, including tombstones, or the last ones."""
+        start = 0 if last_count is None else -last_count
+        records = []
+        for partition in partitions:
+            for record in self._writes.get((partition, key), [])[start:]:
+                records.append(_as_fetched(source, partition, key, record))
+        return records[start:]
 
     def is_latest_sent(self, partition: int, key: bytes | None, offset: int) -> bool:
         """Return whether a key was read, and an `expected_key_offset` stands for its latest sent record."""

@@ -81,6 +81,19 @@ def test_a_transaction_reads_earlier_sends_instead_of_conflicting_with_them(stor
     assert values(table) == [1, 2]
 
 
+@on_kafkalite
+@pytest.mark.parametrize("key_index", [True, False])
+def test_a_history_in_a_transaction_has_no_gap(store: Store, target: str, key_index: bool) -> None:
+    events = store.topic("events", key_index=key_index)
+
+    with kafkalite.connect(target) as other, other.producer(linger_ms=HOUR_MS) as producer:
+        producer.send("events", b"1", key=b"a")
+        with store.transaction() as tx:
+            tx.send(events, b"2", key=b"a")
+
+            assert [record.value for record in events.read(key=b"a")] == [b"1", b"2"]
+
+
 @only("file")
 def test_a_deletion_does_not_wait_for_other_keys_in_a_full_store(store: Store, target: str) -> None:
     table = store.topic("table", key_index=True, cleanup_policy="compact")
