@@ -185,6 +185,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         self._transaction_member: Member[Any] | None = None
         """The member whose offsets an open transaction will commit."""
+        self._is_batch_contested = False
+        """Whether a second transaction has asked for the batch of the open one, which then has only a part of it."""
+        self._has_withdrawn_records = False
+        """Whether a failed transaction has taken back the records of the last request, which the program still has."""
         self._offsets_in_doubt: Mapping[Any, int] | None = None
         """None unless the member has to rewind. Then these are the offsets that its last commit may have stored."""
         self._rewind_attempt = 1
@@ -246,6 +250,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
             self._stop_requested = False
             self._offsets_in_doubt = None
+            self._has_withdrawn_records = False
             self._has_left = False
             self._closer.reset()
             check_topics(self._backend, self._subscription, self.settings["dead_letter"], is_worker=self._is_worker)
@@ -582,6 +587,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._store_position(confirms=self._requester in (requester, ANY_REQUESTER))
         self._requester = requester
         self._batch_loops = None
+        self._has_withdrawn_records = False
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None = None) -> Ends:
         """Return the current end of each subscribed partition, or None to read without an end."""
@@ -968,6 +974,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 self._in_flight.interrupt()
                 self._store_position(confirms=False)
             member.seek(key, target)
+            self._has_withdrawn_records = False
 
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
@@ -1059,7 +1066,12 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         with _Call(self):
             member = self._checked_member()
             if self._transaction_member is not None:
-                raise TransactionStateError(f"group {self.group_id!r} is already in a transaction: end that one first")
+                self._is_batch_contested = isinstance(self._in_flight, InFlightBatch)
+                raise TransactionStateError(
+                    f"group {self.group_id!r} is already in a transaction, which covers all of its delivered records: "
+                    "use one transaction for the whole batch, also if several tasks work on it"
+                )
+            self._is_batch_contested = False
             self._refuse_unfinished_loop()
             self._warn_of_commits_within_a_batch()
 
@@ -1082,6 +1094,25 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 "group.records():`. For one per batch, put `with store.transaction(group):` around the loop"
             )
 
+    def _check_transaction_input(self) -> None:
+        """Refuse a commit whose offsets would not be those of the records that the transaction has processed."""
+        if self._batch_loops:
+            raise TransactionStateError(
+                f"a transaction with group {self.group_id!r} covers the whole batch, but an iterator over that batch "
+                "is unfinished: read it to its end, as zip(…, strict=True) does, or keep it in no variable. For one "
+                "transaction per record, use `for record in group.records():`"
+            )
+        if self._is_batch_contested:
+            raise TransactionStateError(
+                f"several transactions were begun for one batch of group {self.group_id!r}, but the first would "
+                "commit all of it: use one transaction for the whole batch, also if several tasks work on it"
+            )
+        if self._has_withdrawn_records:
+            raise TransactionStateError(
+                f"group {self.group_id!r} delivers the records of its failed transaction again, so repeating that "
+                "transaction would store their output twice: continue the loop over the group, or poll again"
+            )
+
     def _transaction_offsets(self) -> MemberOffsets | None:
         """Return the offsets for the transaction to commit, if any. Raises `FencedMemberError`, `ClosedError`."""
         with _Call(self):
@@ -1093,8 +1124,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                     "were delivered, and other members get those records: iterate again, and begin the transaction "
                     "before you take records"
                 )
-            # The loop may have begun inside the transaction.
-            self._refuse_unfinished_loop()
+            self._check_transaction_input()
 
             if self._offsets_in_doubt is not None:
                 return None
@@ -1137,6 +1167,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             return
 
         if self._offsets_in_doubt is None:
+            if self._in_flight is not None or member.uncommitted(member.positions):
+                self._has_withdrawn_records = True
             self._begin_rewind(offsets)
             if not offsets:
                 # No outcome has to be waited for, so try to rewind now. If that fails, the next request tries again.

@@ -244,3 +244,43 @@ def test_a_commit_keeps_its_limit_if_a_cancellation_ends_the_loop() -> None:
     loop_has_ended = threading.Event()
 
     assert asyncio.run(main()) == [2]
+
+
+@everywhere
+@pytest.mark.parametrize("way", ["poll", "records"])
+def test_a_failed_transaction_cannot_be_repeated_with_the_same_records(store: Store, group: Group, way: str) -> None:
+    def take() -> list[Any]:
+        return group.poll(None) if way == "poll" else list(group.records(max_records=COUNT))
+
+    records = take()
+    with store.transaction(group) as tx:
+        tx.abort()
+
+    with pytest.raises(TransactionStateError), store.transaction(group) as tx:
+        tx.send_many("out", [b"" for _ in records])
+    with store.transaction(group) as tx:
+        tx.send_many("out", [b"" for _ in take()])
+
+    assert len(list(store.topic("out").read())) == COUNT
+    assert committed(group) == COUNT
+
+
+@only("file", *SERVERS)
+@pytest.mark.real_time
+def test_concurrent_transactions_for_one_batch_commit_nothing(target: str) -> None:
+    async def bill(store: aio.Store, group: Any) -> None:
+        async with store.transaction(group):
+            pass
+
+    async def consume() -> None:
+        async with aio.connect(target) as store:
+            topic = await store.topic("in", value=int)
+            await topic.append_many(range(COUNT))
+            async with store.consumer_group("g", topic, enable_auto_commit=False) as group:
+                bills = [bill(store, group) for _ in await group.poll(None)]
+                errors = await asyncio.gather(*bills, return_exceptions=True)
+
+                assert [type(error) for error in errors] == [TransactionStateError] * COUNT
+                assert len(await group.poll(None)) == COUNT
+
+    asyncio.run(consume())
