@@ -32,6 +32,8 @@ from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
 
+MAX_CHUNKS_IN_PLACE: Final = 100
+"""A generator with more chunks may be endless. Later sends, direct writes and commits wait only for those taken."""
 MEMORY_POLL_SECONDS: Final = 0.1
 """How often the backlog's thread checks for memory, even if nothing woke it."""
 
@@ -455,6 +457,7 @@ class Stream:
         self._lock = threading.Lock()
         """Held by the thread that takes a chunk."""
         self._taking_thread: int | None = None
+        self._chunk_count = 0
 
     def start(self, loop: asyncio.AbstractEventLoop | None) -> None:
         """Take a place and the first chunk, and leave the other chunks to a loop."""
@@ -482,6 +485,10 @@ class Stream:
             return
 
         self._send_chunk()
+        self._move_to_new_place()
+
+    def _move_to_new_place(self) -> None:
+        """Let whatever waits for this stream follow the records that it has taken so far."""
         earlier_place = self._place
         self._place = self._backlog.open_place(self._call)
         self._backlog.close_place(earlier_place)
@@ -495,6 +502,9 @@ class Stream:
             try:
                 self._taking_thread = threading.get_ident()
                 if self._may_continue():
+                    self._chunk_count += 1
+                    if self._chunk_count > MAX_CHUNKS_IN_PLACE and isinstance(self._reader, LazyReader):
+                        self._move_to_new_place()
                     self._reading_context.run(self._take_chunk)
                     has_more = not self._reader.is_exhausted
             except BaseException as error:

@@ -7,12 +7,14 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import Store, aio
+from kafkalite.aio import backlog
 from kafkalite.errors import StoreFullError
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
 
@@ -149,3 +151,23 @@ def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
             return [record.value async for record in events.read()]
 
     assert asyncio.run(write()) == list(range(3001))
+
+
+@on_kafkalite
+@pytest.mark.real_time
+def test_an_endless_asyncio_send_many_holds_up_nothing(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "MAX_CHUNKS_IN_PLACE", 2)
+
+    async def write() -> list[Any]:
+        async with aio.connect(target) as store, store.producer(buffer_memory=100_000) as producer:
+            events = await store.topic("events", value=int, key_index=True)
+            stream = asyncio.create_task(producer.send_many(events, count()))
+            await asyncio.gather(producer.send(events, -1), events.append(-1), events.delete_key(b"a"))
+            stream.cancel()
+            await asyncio.wait([stream])
+            await producer.flush()
+            return [record.value async for record in events.read()]
+
+    stored = asyncio.run(write())
+
+    assert [value for value in stored if value >= 0] == list(range(len(stored) - 2))
