@@ -32,6 +32,8 @@ def is_lazy_iterator(value: object) -> TypeGuard[Iterator[object]]:
 
 def discard_returned_work(result: object) -> ReturnedWork | None:
     """Describe the work in a result that will be dropped, or in its items. Return None if there is none."""
+    if isinstance(result, dict):
+        result = list(result.values())
     values = result if isinstance(result, list | tuple | set) else (result,)
     work = None
     for value in values:

@@ -45,6 +45,7 @@ def test_work_that_has_not_run_is_recognized() -> None:
         canceled,
         generator,
         partial(generator),
+        {"mail": asyncio.sleep(0)},
         [None, asyncio.sleep(0), asyncio.sleep(0)],
     ]
 
