@@ -150,11 +150,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         is_worker: bool = False,
     ) -> None:
         check_group_id(group_id)
-        for callback in callbacks:
-            if callback is not None and not callable(callback):
-                raise ConfigError(
-                    f"the callback {callback!r} is not valid: pass a function of the group and partitions"
-                )
+        _check_callbacks(callbacks)
 
         self.group_id = group_id
         self.settings = dict(settings)
@@ -1482,6 +1478,12 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             dead_letter=dead_letter,
             until=until,
         )
+
+
+def _check_callbacks(callbacks: Iterable[object]) -> None:
+    for callback in callbacks:
+        if callback is not None and not callable(callback):
+            raise ConfigError(f"the callback {callback!r} is not valid: pass a function of the group and partitions")
 
 
 def _check_reading(until: object, max_records: int | None, timeout: float | None) -> None:

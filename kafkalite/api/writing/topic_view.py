@@ -110,8 +110,8 @@ class TopicView:
         start = 0 if last_count is None else -last_count
         records = []
         for partition in partitions:
-            for record in self._writes.get((partition, key), [])[start:]:
-                records.append(_as_fetched(source, partition, key, record))
+            written = self._writes.get((partition, key), [])
+            records += [_as_fetched(source, partition, key, record) for record in written[start:]]
         return records[start:]
 
     def is_latest_sent(self, partition: int, key: bytes | None, offset: int) -> bool:

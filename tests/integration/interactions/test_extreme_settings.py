@@ -52,8 +52,9 @@ def test_a_setting_works_at_its_extreme(
             producer = store.producer(**scoped_settings["producer"])
             sending = asyncio.ensure_future(producer.send("t", b"v", key=b"k"))
             await asyncio.sleep(0)
-            await producer.close()
-            await sending
+            async with producer:
+                await producer.flush()
+                await sending
 
     with kafkalite.connect(tmp_path / "s.klite", durability="interval", **scoped_settings["store"]) as store:
         topic = store.topic("t", cleanup_policy="compact,delete", config=scoped_settings["topic"])
