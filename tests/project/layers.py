@@ -344,6 +344,8 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks.task_store", "backend"): "the type of such a commit",
     ("tasks", "api.store"): "refuses Apache Kafka, and a call inside a transaction, with errors that name tasks",
     ("tasks.context", "api.transaction"): "a task's transaction has no block, and encloses nothing",
+    ("contrib.django.on_commit", "api.store"): "refuses a task that would survive the abort of a transaction",
+    ("contrib.django.on_commit", "common.enclosing"): "finds that out without opening the store",
     ("sql.stored", "common.enclosing"): "a query reads a snapshot, also inside a transaction",
     ("tasks.topics", "api.topic"): "hides the records of tasks from interceptors",
     ("contrib.dlt_exports", "system.disk"): "file locks on every platform",

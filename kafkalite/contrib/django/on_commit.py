@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from django import db
 
+from kafkalite.api.store import refuse_inside_transaction
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.contrib.django import compat
 from kafkalite.contrib.django.stores import SharedStore
 from kafkalite.tasks import TaskState
@@ -42,6 +44,10 @@ class PendingTask:
 
     def store_after(self, databases: Collection[Any]) -> None:
         """Store the task once these databases have committed, or at once if there are none."""
+        # The first test keeps an ordinary call inside `atomic()` from opening the store.
+        if may_be_enclosed():
+            refuse_inside_transaction(self.store.open().store, "enqueuing a Django task")
+
         if not databases:
             self._write()
             self._signal().send(self._sender, task_result=self._result)
@@ -77,11 +83,13 @@ class PendingTask:
     def _write(self) -> None:
         task_store = self.store.open()
         try:
-            if self.state.is_finished:
-                # The task was canceled while it was pending.
-                task_store.add_finished(self.state)
-            else:
-                task_store.add(self.state)
+            # What counts is whether a transaction of the store has enclosed the call of `enqueue`.
+            with task_store.store.autocommit():
+                if self.state.is_finished:
+                    # The task was canceled while it was pending.
+                    task_store.add_finished(self.state)
+                else:
+                    task_store.add(self.state)
         finally:
             # After an error too, only the store can say whether the task exists.
             self.stored_in = task_store

@@ -17,7 +17,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 import kafkalite
-from kafkalite.errors import ClosedError, RecordTooLargeError, StoreBusyError
+from kafkalite.errors import ClosedError, RecordTooLargeError, StoreBusyError, TransactionStateError
 from kafkalite.tasks.running import remove_idle_slots
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each
@@ -779,3 +779,14 @@ def test_a_transaction_that_a_task_leaves_open_does_not_hold_up_later_tasks(loca
         deliver(local, site.scripted.enqueue())
     work(local)
     assert site.calls == ["child"]
+
+
+def test_a_transaction_of_the_store_is_checked_at_the_call_and_not_at_djangos_commit(backend: Any) -> None:
+    store = backend.task_store.store
+
+    with transaction.atomic(), store.transaction(), pytest.raises(TransactionStateError):
+        site.add.enqueue(1, 2)
+    with store.transaction(), transaction.atomic(), store.autocommit():
+        site.add.enqueue(3, 4)
+
+    assert backend.run_due() == 1
