@@ -7,15 +7,18 @@ decorator can hide what kind of function it wraps.
 import asyncio
 import concurrent.futures
 import inspect
-from collections.abc import AsyncGenerator, Generator, Iterator
+from collections import deque
+from collections.abc import AsyncGenerator, Generator, Iterable, Iterator
 from contextlib import _GeneratorContextManagerBase
 from functools import partial
 from types import FunctionType
 from typing import Final, NamedTuple, TypeGuard
 
+MAX_DEPTH: Final = 2
+"""How many levels of containers are searched, as in a list of pairs."""
 FUTURES: Final = (asyncio.Future, concurrent.futures.Future)
 _LAZY_ITERATORS: Final = (Generator, map, filter, zip, enumerate)
-_PLAIN_TYPES: Final = frozenset({type(None), bool, int, float, str, bytes, dict})
+_PLAIN_TYPES: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class ReturnedWork(NamedTuple):
@@ -32,18 +35,26 @@ def is_lazy_iterator(value: object) -> TypeGuard[Iterator[object]]:
 
 def discard_returned_work(result: object) -> ReturnedWork | None:
     """Describe the work in a result that will be dropped, or in its items. Return None if there is none."""
-    if isinstance(result, dict):
-        result = list(result.values())
-    values = result if isinstance(result, list | tuple | set) else (result,)
     work = None
-    for value in values:
-        if type(value) in _PLAIN_TYPES:
-            continue  # This saves time if a handler returns a value for each record of its batch.
+    for value in _candidates([result], MAX_DEPTH):
         if work is None:
             work = _describe(value)
         if inspect.iscoroutine(value) and inspect.getcoroutinestate(value) == inspect.CORO_CREATED:
             value.close()  # Otherwise Python would add a warning to the error.
     return work
+
+
+def _candidates(values: Iterable[object], depth: int) -> Iterator[object]:
+    """Yield the values that may be work, and those inside containers."""
+    for value in values:
+        if type(value) in _PLAIN_TYPES:
+            continue  # This saves time if a handler returns a value for each record of its batch.
+        if not isinstance(value, dict | list | tuple | set | deque):
+            yield value
+        elif depth:
+            # The items are copied, because another handler's thread may change a container that they share.
+            items = list(value.values() if isinstance(value, dict) else value)
+            yield from _candidates(items, depth - 1)
 
 
 def _describe(value: object) -> ReturnedWork | None:

@@ -46,6 +46,7 @@ def test_work_that_has_not_run_is_recognized() -> None:
         generator,
         partial(generator),
         {"mail": asyncio.sleep(0)},
+        [("key", asyncio.sleep(0))],
         [None, asyncio.sleep(0), asyncio.sleep(0)],
     ]
 
