@@ -1106,7 +1106,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         if self._has_withdrawn_records:
             raise TransactionStateError(
                 f"group {self.group_id!r} delivers the records of its failed transaction again, so repeating that "
-                "transaction would store their output twice: continue the loop over the group, or poll again"
+                "transaction would store their output twice: continue the loop over the group, or poll again. To "
+                "skip a record, first move past it with group.seek()"
             )
 
     def _transaction_offsets(self) -> MemberOffsets | None:
