@@ -785,8 +785,8 @@ def test_a_transaction_of_the_store_is_checked_at_the_call_and_not_at_djangos_co
     store = backend.task_store.store
 
     with transaction.atomic(), store.transaction(), pytest.raises(TransactionStateError):
-        site.add.enqueue(1, 2)
+        site.note.enqueue()
     with store.transaction(), transaction.atomic(), store.autocommit():
-        site.add.enqueue(3, 4)
+        site.note.enqueue()
 
     assert backend.run_due() == 1
