@@ -25,9 +25,12 @@ def test_a_returned_generator_runs_as_a_part_of_its_task(app: Tasks, is_async: b
         context.transaction.send(out, b"done")
         yield
 
+    async def async_wrapper(context: TaskContext) -> Iterator[None]:
+        return generator(context)
+
     def wrapper(context: TaskContext) -> Any:
         if is_async:
-            return asyncio.sleep(0, generator(context))
+            return async_wrapper(context)
         return generator(context)
 
     result = declare(app, wrapper, takes_context=True, discard_result=discard_result).enqueue()
