@@ -328,13 +328,14 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         Raises:
             FencedMemberError: This member does not own all the partitions, or lost one after its records were
                 delivered. Nothing was committed.
-            TransactionStateError: An open transaction controls this member's offsets.
+            TransactionStateError: An open transaction controls this member's offsets, or the call is inside a loop over
+                a batch that is not the last one.
             DeliveryError: An earlier send of this process has failed, and its error was not taken.
             KafkaTimeoutError: Earlier sends were not stored within 30 s, or the broker did not respond in time.
         """
         group = self._checked_sync()
         # If this task is canceled, it leaves its loop over the batch, maybe before the thread begins the commit.
-        limits = group._commit_limits()
+        limits = group._commit_limits(offsets)
         await self._call_queue.call(in_this_context(partial(group._commit, offsets, metadata, limits)))
 
     committed = in_call_queue(sync.ConsumerGroup.committed)

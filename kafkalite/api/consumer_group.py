@@ -169,8 +169,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._sends = SendBarrier(f"group {group_id!r}")
         """Keeps offsets from being committed before the earlier sends of this process are stored."""
         self._in_flight: InFlight | InFlightBatch | None = None
+        # The loops over the batch of the last request, and those over earlier batches that have begun since then, as
+        # after `records += group.poll()`. Unlike `_in_flight`, they outlast a rewind or a seek.
         self._batch_loops: BatchLoops | None = None
-        """The loops over the batch of the last request. Unlike `_in_flight`, they outlast a rewind or a seek."""
+        self._earlier_loops = BatchLoops()
         self._taking_from: Hashable = None
         """The partition whose records are being taken. If that is interrupted, its reader is ahead of its position."""
         self._requester: object = None
@@ -582,7 +584,12 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             self._check_delivery()
         self._store_position(confirms=self._requester in (requester, ANY_REQUESTER))
         self._requester = requester
+        # A pool's handlers work on earlier batches while their member continues. The pool tracks their progress.
+        if self._batch_loops is not None and not self._is_worker:
+            self._batch_loops.successor = self._earlier_loops
         self._batch_loops = None
+        if self._earlier_loops:
+            self._earlier_loops.clear()
         self._has_withdrawn_records = False
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None = None) -> Ends:
@@ -803,14 +810,21 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         Raises:
             FencedMemberError: This member does not own all the partitions, or lost one after its records were
                 delivered. Nothing was committed.
-            TransactionStateError: An open transaction controls this member's offsets.
+            TransactionStateError: An open transaction controls this member's offsets, or the call is inside a loop over
+                a batch that is not the last one.
             DeliveryError: An earlier send of this process has failed, and its error was not taken.
             KafkaTimeoutError: Earlier sends were not stored within 30 s, or the broker did not respond in time.
         """
-        self._commit(offsets, metadata, self._commit_limits())
+        self._commit(offsets, metadata, self._commit_limits(offsets))
 
-    def _commit_limits(self) -> dict[InFlightBatch, int]:
+    def _commit_limits(self, offsets: Mapping[TopicPartition, int] | None) -> dict[InFlightBatch, int]:
         """Return the in-flight batch with the offset to commit, if the program is in a loop over it. Takes no lock."""
+        if offsets is None and self._earlier_loops:
+            raise TransactionStateError(
+                f"commit() covers all records that group {self.group_id!r} has delivered, but a loop over those of an "
+                "earlier poll is unfinished: commit after the loop, or pass the offsets to commit"
+            )
+
         batch = self._in_flight
         loops = self._batch_loops
         if not loops or not isinstance(batch, InFlightBatch):
@@ -1083,7 +1097,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _refuse_unfinished_loop(self) -> None:
         """Refuse a transaction inside a loop over a batch. An iterator does not tell which records are processed."""
-        if self._batch_loops:
+        if self._batch_loops or self._earlier_loops:
             raise TransactionStateError(
                 f"a transaction with group {self.group_id!r} covers the whole batch from poll() or batches(), but a "
                 "loop or an iterator over that batch is unfinished. For one transaction per record, use `for record in "
@@ -1092,7 +1106,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _check_transaction_input(self) -> None:
         """Refuse a commit whose offsets would not be those of the records that the transaction has processed."""
-        if self._batch_loops:
+        if self._batch_loops or self._earlier_loops:
             raise TransactionStateError(
                 f"a transaction with group {self.group_id!r} covers the whole batch, but an iterator over that batch "
                 "is unfinished: read it to its end, as zip(…, strict=True) does, or keep it in no variable. For one "

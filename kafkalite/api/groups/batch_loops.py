@@ -46,7 +46,8 @@ class _Loop(list[Iterator[Any]]):
 class BatchLoops(list["weakref.ref[_Loop]"]):
     """The unfinished loops over one batch."""
 
-    __slots__ = ()
+    successor: "BatchLoops | None" = None
+    """Once the member has made another request, the list that gets the new loops over this batch."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Leave the loops out of a pickled batch."""
@@ -60,7 +61,8 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
         loop.cursor = cursor
 
         # Only the chain refers to `loop`, and it releases its input both when it is exhausted and when it is dropped.
-        self.append(weakref.ref(loop, self.remove))
+        loops = self if self.successor is None else self.successor
+        loops.append(weakref.ref(loop, loops.remove))
         return chain.from_iterable(loop)
 
     def track_reversed(self, batch: Sequence[T]) -> Iterator[T]:

@@ -284,3 +284,34 @@ def test_concurrent_transactions_for_one_batch_commit_nothing(target: str) -> No
                 assert len(await group.poll(None)) == COUNT
 
     asyncio.run(consume())
+
+
+@everywhere
+@pytest.mark.parametrize("is_extended", [True, False])
+def test_nothing_is_committed_in_a_loop_over_an_earlier_poll(store: Store, group: Group, is_extended: bool) -> None:
+    records = group.poll(None, max_records=1)
+    later_records = group.poll(None, max_records=1)
+    if is_extended:
+        records += later_records
+
+    for _ in records:
+        assert_refuses_a_transaction(store, group)
+        with pytest.raises(TransactionStateError, match="earlier poll"):
+            group.commit()
+    committed_in_the_loop = committed(group)
+    group.commit()
+
+    assert committed_in_the_loop == 0
+    assert committed(group) == 2
+
+
+def test_an_iterator_that_was_kept_across_a_poll_does_not_count(group: Group) -> None:
+    first_records = group.poll(None, max_records=1)
+    group.poll(None, max_records=1)
+    kept_iterator = iter(first_records)
+    group.poll(None, max_records=1)
+
+    group.commit()
+
+    assert committed(group) == 3
+    assert next(kept_iterator).value == 0
