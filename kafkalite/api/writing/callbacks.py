@@ -1,12 +1,18 @@
 """The callbacks of one producer's deliveries. They run in a dedicated thread, so a slow one delays no commit."""
 
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from functools import partial
+from typing import Final
 
 from kafkalite.api.writing.delivery import PendingBatch
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
+
+_is_in_producer_callback: Final = ContextVar("kafkalite.is_in_producer_callback", default=False)
+is_in_producer_callback: Final = _is_in_producer_callback.get
+"""Returns whether a producer's callback is running, for which its other callbacks and its `flush` wait."""
 
 
 class Callbacks:
@@ -27,10 +33,16 @@ class Callbacks:
         self._thread.after(0, partial(self._run, call, token))
 
     def _run(self, call: Callable[[], object], token: object) -> None:
+        reset_token = _is_in_producer_callback.set(True)
         try:
             call()
         finally:
             self._unfinished.discard(token)
+            _is_in_producer_callback.reset(reset_token)
+
+    def are_pending(self) -> bool:
+        """Return whether a callback was submitted, and has not returned."""
+        return bool(self._unfinished)
 
     def wait(self, deadline: Deadline, completing: Iterable[PendingBatch]) -> None:
         """Wait until the callbacks submitted so far have returned.

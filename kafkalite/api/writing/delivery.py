@@ -43,7 +43,6 @@ NOT_QUEUED: Final = -1
 
 _is_in_callback: Final = ContextVar("kafkalite.is_in_callback", default=False)
 """Whether a delivery's callback is running."""
-is_in_callback: Final = _is_in_callback.get
 
 
 class Pending(Protocol):

@@ -3,14 +3,14 @@
 The write first stores those sends. A *deletion* has only tombstones for a compacted topic, or removes a key or a
 scheduled record. It must work in a full store, where sends are stuck, so it waits only for the sends of its own keys.
 
-Delivery callbacks wait for nothing: each would flush its producer, and hold up the other callbacks.
+A producer's delivery callbacks wait for nothing: each would flush its producer, and hold up the other callbacks.
 """
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
-from kafkalite.api.writing.delivery import is_in_callback
+from kafkalite.api.writing.callbacks import is_in_producer_callback
 from kafkalite.backend import Backend, Commit
 from kafkalite.common.operation import Append
 from kafkalite.common.unstored_sends import Send, unstored_sends
@@ -62,7 +62,7 @@ class EarlierSends:
         self._sends = self._find()
 
     def _find(self) -> list[Send]:
-        if not self._targets or is_in_callback():
+        if not self._targets or is_in_producer_callback():
             return []
 
         # The cluster id also matches if one connection has opened the file, and another reaches it through a server.

@@ -132,6 +132,20 @@ def test_a_delivery_callback_does_not_wait_for_later_sends(target: str) -> None:
 
 
 @on_kafkalite
+def test_a_write_in_a_transactions_callback_follows_earlier_sends(target: str) -> None:
+    with kafkalite.connect(target) as store:
+        users = store.topic("users", key=str, value=str, key_index=True)
+        log = store.topic("log", value=str)
+
+        with store.producer(linger_ms=HOUR_MS) as producer:
+            producer.send(users, "address", key="erased")
+            with store.transaction() as tx:
+                tx.send(log, "erase").add_done_callback(lambda _: users.delete_key("erased"))
+
+        assert users.get("erased") is None
+
+
+@on_kafkalite
 @pytest.mark.real_time
 def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
     async def write() -> list[Any]:
