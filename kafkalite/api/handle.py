@@ -2,20 +2,22 @@
 
 import os
 import weakref
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
 from kafkalite import accelerator, config
 from kafkalite.backend import Backend
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.recent import Recent
-from kafkalite.errors import ClosedError, StorePermissionError
+from kafkalite.errors import ClosedError, KafkaliteError, StorePermissionError
 from kafkalite.system import lifecycle
 
 DEFAULT_TIMEOUT: Final = 60.0
 """Seconds that a call without a timeout of its own waits for the store: Kafka's `default.api.timeout.ms`."""
 MAX_ADOPTED_ENCODERS: Final = 1000
+MAX_CALLBACK_ROUNDS: Final = 100
+"""Closing follows a chain of callbacks, each of which sends a record with another, for this many steps."""
 
 _handles: Final["weakref.WeakValueDictionary[int, Handle]"] = weakref.WeakValueDictionary()
 """All handles of this process, by id. Unlike a `WeakSet`, this can be listed while another thread adds to it."""
@@ -88,6 +90,25 @@ class Owner(Protocol):
     _handle: Handle
 
 
+def finish_callbacks(handles: Iterable[Handle]) -> None:
+    """Run the delivery callbacks of these handles' producers, before any is closed: a callback may use the others."""
+    handles = list(handles)
+    # After an error, closing the producer reports its records.
+    with suppress(KafkaliteError):
+        for _ in range(MAX_CALLBACK_ROUNDS):
+            children = [child for handle in handles for child in list(handle.children)]
+            had_callbacks = [child._finish_callbacks() for child in children if hasattr(child, "_finish_callbacks")]
+            if not any(had_callbacks):
+                return
+
+
+def _finish_all_callbacks() -> None:
+    finish_callbacks(_open_handles())
+
+
+lifecycle.before_stores_close.append(_finish_all_callbacks)
+
+
 @contextmanager
 def refusing_writes(location: str, reason: str) -> Iterator[None]:
     """Make this process's handles to a store read-only for a `with` block. `reason` starts the error's message."""
@@ -102,10 +123,15 @@ def refusing_writes(location: str, reason: str) -> Iterator[None]:
 
 
 def _update_handles() -> None:
+    for handle in _open_handles():
+        handle.apply_refusals()
+
+
+def _open_handles() -> Iterator[Handle]:
     for reference in _handles.valuerefs():
         handle = reference()
         if handle is not None and not handle.is_closed:
-            handle.apply_refusals()
+            yield handle
 
 
 def _canonical(location: str) -> str:

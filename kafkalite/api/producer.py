@@ -971,6 +971,15 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._seal_all()
         self._queue.flush(deadline)
 
+    def _finish_callbacks(self) -> bool:
+        """Flush if any delivery's callback is still to return, and return whether one was."""
+        if self._closed or not self._backend.is_open:
+            return False
+        has_callbacks = any(batch.has_callbacks for batch in list(self._open_batches)) or self._queue.has_callbacks()
+        if has_callbacks:
+            self._flush(Deadline(self._delivery_timeout))
+        return has_callbacks
+
     def __del__(self) -> None:
         # `_closed` is missing if the constructor has raised.
         if not getattr(self, "_closed", True) and self._backend.is_open:

@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 from kafkalite import config as config_table
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
-from kafkalite.api.handle import Handle
+from kafkalite.api.handle import Handle, finish_callbacks
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
+from kafkalite.api.writing.callbacks import is_in_producer_callback
 from kafkalite.backend import Backend, Reader, RemoteAccess, ShareConfig
 from kafkalite.common import enclosing
 from kafkalite.common.topic_state import TopicState, check_name, check_partitions
@@ -703,6 +704,14 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             KafkaTimeoutError: A producer still has pending records after `delivery_timeout_ms`.
             StoreFailedError: The final flush failed.
         """
+        try:
+            # A callback that closes the store would wait for itself.
+            if not self._handle.is_closed and not is_in_producer_callback():
+                finish_callbacks([self._handle])
+        finally:
+            self._close()
+
+    def _close(self) -> None:
         handle = self._handle
         if handle.is_closed:
             return

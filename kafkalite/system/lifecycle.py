@@ -499,6 +499,8 @@ def keep_forever(inherited: object) -> None:
 
 closed_at_exit: Final[weakref.WeakSet[Closable]] = weakref.WeakSet()
 """The open stores."""
+before_stores_close: Final[list[Action]] = []
+"""Functions that run at exit, while all stores are still open."""
 after_stores_close: Final[list[Action]] = []
 """Functions that run at exit, after the stores are closed, to end whatever must not outlive the interpreter."""
 
@@ -523,6 +525,10 @@ def _close_at_exit(resource: Closable) -> None:
 @atexit.register
 def _close_all() -> None:
     notice_fork()
+    for action in before_stores_close:
+        with contextlib.suppress(Exception):
+            action()
+
     for resource in list(closed_at_exit):
         with contextlib.suppress(Exception):
             _close_at_exit(resource)

@@ -297,6 +297,11 @@ class CommitQueue:
 
     # Callbacks
 
+    def has_callbacks(self) -> bool:
+        """Return whether a user's callback is still to return."""
+        # A batch submits its callbacks before it leaves the queue, so in this order none is missed.
+        return any(batch.has_callbacks for batch in self.waiting()) or self._callbacks.are_pending()
+
     def call_back(self, call: Callable[[], object]) -> None:
         """Run a user's callback soon, in the thread for callbacks."""
         self._callbacks.submit(call)

@@ -39,6 +39,26 @@ producer.send("t", b"last").add_done_callback(lambda delivery: print(delivery.re
 threading.Thread.start = refuse
 """
 
+WRITING_CALLBACKS = """
+import sys, kafkalite
+
+stores = [kafkalite.connect(sys.argv[1])]
+stores.append(stores[0] if sys.argv[2] == "close" else kafkalite.connect(sys.argv[1]))
+topics = [store.topic("t") for store in stores]
+producers = [store.producer(linger_ms=3_600_000) for store in stores]
+
+def continue_after(step):
+    # The two producers take turns, so no order of closing them would do.
+    side = step % 2
+    topics[side].append(b"appended %d" % step)
+    if step < 3:
+        producers[side].send("t", b"sent %d" % step).add_done_callback(lambda _: continue_after(step + 1))
+
+continue_after(0)
+if sys.argv[2] == "close":
+    stores[0].close()
+"""
+
 
 @pytest.fixture(params=["file", "served"])
 def location(request: pytest.FixtureRequest, store: Store) -> Iterator[str]:
@@ -85,3 +105,14 @@ def test_the_exit_needs_no_new_thread(store: Store, location: str) -> None:
 
     assert [record.value for record in topic.read()] == [b"last"]
     assert printed_offsets == ["0"]
+
+
+@pytest.mark.parametrize("ending", ["close", "exit"])
+def test_the_last_callbacks_can_still_write(store: Store, location: str, ending: str) -> None:
+    topic = store.topic("t", value=str)
+
+    with procs.python(WRITING_CALLBACKS, location, ending) as program:
+        program.succeed()
+
+    expected = ["appended 0", "sent 0", "appended 1", "sent 1", "appended 2", "sent 2", "appended 3"]
+    assert [record.value for record in topic.read()] == expected
