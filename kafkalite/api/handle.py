@@ -11,12 +11,13 @@ from kafkalite.backend import Backend
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.recent import Recent
 from kafkalite.errors import ClosedError, KafkaliteError, StorePermissionError
+from kafkalite.log import warn_caller
 from kafkalite.system import lifecycle
 
 DEFAULT_TIMEOUT: Final = 60.0
 """Seconds that a call without a timeout of its own waits for the store: Kafka's `default.api.timeout.ms`."""
 MAX_ADOPTED_ENCODERS: Final = 1000
-MAX_CALLBACK_ROUNDS: Final = 100
+MAX_CALLBACK_ROUNDS: Final = 10_000
 """Closing follows a chain of callbacks, each of which sends a record with another, for this many steps."""
 
 _handles: Final["weakref.WeakValueDictionary[int, Handle]"] = weakref.WeakValueDictionary()
@@ -100,6 +101,11 @@ def finish_callbacks(handles: Iterable[Handle]) -> None:
             had_callbacks = [child._finish_callbacks() for child in children if hasattr(child, "_finish_callbacks")]
             if not any(had_callbacks):
                 return
+
+        warn_caller(
+            f"the store is closing, but delivery callbacks have kept sending records for {MAX_CALLBACK_ROUNDS:,} "
+            "rounds. Their further sends are refused: let them finish before you close the store"
+        )
 
 
 def _finish_all_callbacks() -> None:

@@ -5,10 +5,12 @@ import math
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, Store, StoreFullError, config
 from kafkalite.api.store import engine_of
 from kafkalite.common.operation import Operation
@@ -621,3 +623,18 @@ def test_close_does_not_deny_a_record_whose_outcome_is_unknown(
     refusals.before = None
     with pytest.raises(DeliveryError, match=r"^1 record may .* committed: "):
         producer.close()
+
+
+def test_closing_the_store_warns_of_an_endless_chain_of_callbacks(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.api.handle.MAX_CALLBACK_ROUNDS", 3)
+    store = kafkalite.connect(path)
+    topic = store.topic("t")
+    producer = store.producer()
+
+    def send_next(_: object = None) -> None:
+        producer.send(topic, b"").add_done_callback(send_next)
+
+    send_next()
+
+    with pytest.warns(RuntimeWarning, match="3 rounds"):
+        store.close()
