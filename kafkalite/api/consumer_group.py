@@ -169,8 +169,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._sends = SendBarrier(f"group {group_id!r}")
         """Keeps offsets from being committed before the earlier sends of this process are stored."""
         self._in_flight: InFlight | InFlightBatch | None = None
-        # The loops over the batch of the last request, and those over earlier batches that have begun since then, as
-        # after `records += group.poll()`. Unlike `_in_flight`, they outlast a rewind or a seek.
+        # The loops over the batch of the last request, and those over earlier batches, as after
+        # `records += group.poll()`. Unlike `_in_flight`, they outlast a rewind or a seek.
         self._batch_loops: BatchLoops | None = None
         self._earlier_loops = BatchLoops()
         self._taking_from: Hashable = None
@@ -586,10 +586,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         self._requester = requester
         # A pool's handlers work on earlier batches while their member continues. The pool tracks their progress.
         if self._batch_loops is not None and not self._is_worker:
-            self._batch_loops.successor = self._earlier_loops
+            self._batch_loops.move_to(self._earlier_loops)
         self._batch_loops = None
-        if self._earlier_loops:
-            self._earlier_loops.clear()
         self._has_withdrawn_records = False
 
     def _ends(self, until: Literal["end"] | None, timeout: float | None = None) -> Ends:
@@ -819,10 +817,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _commit_limits(self, offsets: Mapping[TopicPartition, int] | None) -> dict[InFlightBatch, int]:
         """Return the in-flight batch with the offset to commit, if the program is in a loop over it. Takes no lock."""
-        if offsets is None and self._earlier_loops:
+        if offsets is None and self._earlier_loops.have_records_ahead():
             raise TransactionStateError(
-                f"commit() covers all records that group {self.group_id!r} has delivered, but a loop over those of an "
-                "earlier poll is unfinished: commit after the loop, or pass the offsets to commit"
+                f"commit() covers all records that group {self.group_id!r} has delivered, but a loop or an iterator "
+                "over those of an earlier poll is unfinished: commit after its end, or pass the offsets to commit"
             )
 
         batch = self._in_flight

@@ -46,8 +46,7 @@ class _Loop(list[Iterator[Any]]):
 class BatchLoops(list["weakref.ref[_Loop]"]):
     """The unfinished loops over one batch."""
 
-    successor: "BatchLoops | None" = None
-    """Once the member has made another request, the list that gets the new loops over this batch."""
+    _successor: "BatchLoops | None" = None
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Leave the loops out of a pickled batch."""
@@ -61,7 +60,7 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
         loop.cursor = cursor
 
         # Only the chain refers to `loop`, and it releases its input both when it is exhausted and when it is dropped.
-        loops = self if self.successor is None else self.successor
+        loops = self if self._successor is None else self._successor
         loops.append(weakref.ref(loop, loops.remove))
         return chain.from_iterable(loop)
 
@@ -71,14 +70,24 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
         records = iter(reversed_batch)
         return self.track(records, reversed_batch, records)
 
+    def move_to(self, successor: "BatchLoops") -> None:
+        """Let another list have the unfinished loops over this batch, and all that begin later."""
+        self._successor = successor
+        if self:
+            successor.extend(weakref.ref(loop, successor.remove) for loop in self._loops())
+            self.clear()
+
+    def _loops(self) -> list[_Loop]:
+        loops = (reference() for reference in self.copy())
+        return [loop for loop in loops if loop is not None]
+
+    def have_records_ahead(self) -> bool:
+        """Return whether any loop has not reached its last record."""
+        return any(length_hint(loop.cursor) for loop in self._loops())
+
     def commit_limit(self, end_offset: int) -> int:
         """Return the highest offset that all loops allow a commit to store. `end_offset` is that of the batch."""
-        limit = end_offset
-        for reference in self.copy():
-            loop = reference()
-            if loop is not None:
-                limit = min(limit, loop.commit_limit(end_offset))
-        return limit
+        return min([end_offset, *(loop.commit_limit(end_offset) for loop in self._loops())])
 
 
 class PolledRecords(list[T]):

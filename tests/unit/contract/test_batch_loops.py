@@ -120,12 +120,15 @@ def test_dropped_and_exhausted_iterators_are_finished(store: Store, group: Group
 
 
 @only("file")
-def test_an_iterator_matters_until_the_next_request(store: Store, group: Group) -> None:
+def test_an_iterator_matters_until_it_is_dropped(store: Store, group: Group) -> None:
     unfinished = iter(group.poll(None, max_records=2))
     next(unfinished)
     assert_refuses_a_transaction(store, group)
 
     group.poll(None)
+    assert_refuses_a_transaction(store, group)
+
+    del unfinished
     with store.transaction(group):
         pass
 
@@ -289,7 +292,7 @@ def test_concurrent_transactions_for_one_batch_commit_nothing(target: str) -> No
 @everywhere
 @pytest.mark.parametrize("is_extended", [True, False])
 def test_nothing_is_committed_in_a_loop_over_an_earlier_poll(store: Store, group: Group, is_extended: bool) -> None:
-    records = group.poll(None, max_records=1)
+    records = group.poll(None, max_records=2)
     later_records = group.poll(None, max_records=1)
     if is_extended:
         records += later_records
@@ -298,20 +301,33 @@ def test_nothing_is_committed_in_a_loop_over_an_earlier_poll(store: Store, group
         assert_refuses_a_transaction(store, group)
         with pytest.raises(TransactionStateError, match="earlier poll"):
             group.commit()
+        break
     committed_in_the_loop = committed(group)
     group.commit()
 
     assert committed_in_the_loop == 0
-    assert committed(group) == 2
+    assert committed(group) == 3
 
 
-def test_an_iterator_that_was_kept_across_a_poll_does_not_count(group: Group) -> None:
-    first_records = group.poll(None, max_records=1)
-    group.poll(None, max_records=1)
-    kept_iterator = iter(first_records)
-    group.poll(None, max_records=1)
+def test_nothing_is_committed_in_a_loop_that_polls(store: Store, group: Group) -> None:
+    for _ in group.poll(None, max_records=2):
+        group.poll(None, max_records=2)
+
+        assert_refuses_a_transaction(store, group)
+        with pytest.raises(TransactionStateError, match="earlier poll"):
+            group.commit()
+        break
+
+    assert committed(group) == 0
+
+
+def test_a_commit_follows_a_zip_over_several_polls(group: Group) -> None:
+    records = group.poll(None, max_records=2)
+    records += group.poll(None, max_records=2)
+    # This takes the last record, but never asks for one after it.
+    pairs = zip(range(4), records, strict=False)
+    list(pairs)
 
     group.commit()
 
-    assert committed(group) == 3
-    assert next(kept_iterator).value == 0
+    assert committed(group) == 4
