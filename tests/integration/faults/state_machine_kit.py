@@ -79,6 +79,8 @@ class FaceMachine(StoreMachine):
         self.kept: list[tuple[Model, Topic]] = []
         self.producer: kafkalite.Producer | None = None
         self.pending: list[Pending] = []
+        self.expected_results: list[tuple[Pending, int]] = []
+        """Sends that the model has stored, with their offsets, and whose deliveries are not checked yet."""
         self.altered: dict[str, int] = {}
         self.copies = 0
 
@@ -172,6 +174,7 @@ class FaceMachine(StoreMachine):
     @rule(data=st.data(), row=rows, off_by=st.integers(-2, 2))
     def append_conditionally(self, data: st.DataObject, row: Row, off_by: int) -> None:
         topic, partition, log = self._some(data)
+        self._expect_write(topic.name)
         value, key, stamp, pairs = row
         expected = max(0, len(log) + off_by)
         fields: dict[str, Any] = {"key": key, "partition": partition, "timestamp_ms": stamp, "headers": pairs}
@@ -190,6 +193,7 @@ class FaceMachine(StoreMachine):
         """In one commit, each to the partition that its key chooses."""
         topic, _, _ = self._some(data)
         logs = self.topics[topic.name].partitions
+        self._expect_write(topic.name, len(many))
         before = [len(log) for log in logs]
         keyed = [(value, key or b"", stamp, pairs) for value, key, stamp, pairs in many]
         done = topic.append_many(
@@ -262,11 +266,25 @@ class FaceMachine(StoreMachine):
         """Flush the producer; each of its records is where its delivery says, which is where the model puts it."""
         if self.producer is not None:
             self._flush_producer(self.producer)
+        self._store_pending_in_model()
+
+        for sent, offset in self.expected_results:
+            assert sent.delivery.result(60) == (sent.topic, sent.partition, offset, sent.row[2])
+        self.expected_results.clear()
+
+    def _store_pending_in_model(self) -> None:
         for sent in self.pending:
             log = self.topics[sent.topic].partitions[sent.partition]
-            assert sent.delivery.result(60) == (sent.topic, sent.partition, len(log), sent.row[2])
+            self.expected_results.append((sent, len(log)))
             log.append(sent.row)
         self.pending.clear()
+
+    def _expect_write(self, name: str, record_count: int = 1) -> None:
+        """A write flushes the producer if that has records for its topic. It is not specified for an empty write."""
+        if not record_count:
+            self._settle()
+        elif any(sent.topic == name for sent in self.pending):
+            self._store_pending_in_model()
 
     def _flush_producer(self, producer: kafkalite.Producer) -> None:
         try:

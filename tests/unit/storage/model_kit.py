@@ -96,12 +96,16 @@ class StoreMachine(RuleBasedStateMachine):
         partition = data.draw(st.integers(0, len(self.topics[name].partitions) - 1))
         return self.store.topic(name), partition, self.topics[name].partitions[partition]
 
+    def _expect_write(self, name: str, record_count: int = 1) -> None:
+        """Update the model with what a write without a producer stores before its own records."""
+
     # Appending
 
     @precondition(lambda self: self.topics)
     @rule(data=st.data(), row=rows)
     def append(self, data: st.DataObject, row: Row) -> None:
         topic, partition, log = self._some(data)
+        self._expect_write(topic.name)
         value, key, stamp, pairs = row
         done = topic.append(value, key=key, partition=partition, timestamp_ms=stamp, headers=pairs)
         assert done == (topic.name, partition, len(log), stamp)
@@ -111,6 +115,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data(), many=st.lists(rows, max_size=6), expected=st.integers(-1, 1) | st.none())
     def append_many(self, data: st.DataObject, many: list[Row], expected: int | None) -> None:
         topic, partition, log = self._some(data)
+        self._expect_write(topic.name, len(many))
         columns: dict[str, Any] = {
             "keys": [row[1] for row in many],
             "timestamps_ms": [row[2] for row in many],
@@ -132,6 +137,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data(), many=st.lists(rows, min_size=1, max_size=6))
     def append_to_several_partitions_at_once(self, data: st.DataObject, many: list[Row]) -> None:
         topic, _, _ = self._some(data)
+        self._expect_write(topic.name)
         logs = self.topics[topic.name].partitions
         done = topic.append_many(
             [row[0] for row in many],
@@ -151,6 +157,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data(), size=st.integers(50_000, 300_000))
     def append_a_large_one(self, data: st.DataObject, size: int) -> None:
         topic, partition, log = self._some(data)
+        self._expect_write(topic.name)
         topic.append(bytes(size), partition=partition, timestamp_ms=5)
         log.append((bytes(size), None, 5, ()))
 
