@@ -1,6 +1,7 @@
 """The `kafkalite` logger, and the limits on repeated lines.
 
-The logger is silent until the application configures logging, or runs a worker pool (`end_silence`).
+The logger is silent until the application configures logging, or runs a worker pool (`end_silence`). Only
+`warn_visibly` is an exception.
 
 A retry loop has an `Outage`. A message that records or clients can cause again and again goes to `rarely`. Both log the
 first occurrence, then one after 1, 2, 4 … minutes and at least hourly, and the end. The rest is logged at DEBUG.
@@ -18,9 +19,10 @@ import sys
 import threading
 import warnings
 from collections.abc import Iterator
+from contextvars import ContextVar
 from functools import cache, partialmethod
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
@@ -157,6 +159,35 @@ def _add_null_handler() -> "logging.Handler":
 def end_silence() -> None:
     """From now on, let `logging` print warnings and errors on standard error if it finds no handler for them."""
     log().removeHandler(_add_null_handler())
+
+
+def warn_visibly(message: str) -> None:
+    """Log a warning. If the application has not configured logging, print it on standard error, as `logging` would."""
+    import logging  # noqa: PLC0415  (slow to import)
+
+    logger = log()
+    logger.warning("%s", message)
+
+    handlers = list(logger.handlers)
+    if logger.propagate:
+        handlers += logging.root.handlers
+    if handlers == [_add_null_handler()] and logger.isEnabledFor(WARNING) and logging.lastResort is not None:
+        record = logger.makeRecord(logger.name, WARNING, __file__, 0, log_text(message), (), None)
+        logging.lastResort.handle(record)
+
+
+class ProgressDisplay(Protocol):
+    """Shows the progress of long work that a call has not asked for, such as a recovery in `connect`."""
+
+    def show(self, phase: str, percent: int) -> None:
+        """Show a phase instead of the previous one. This is called very often."""
+
+    def close(self) -> None:
+        """Show nothing until the next call of `show`."""
+
+
+progress_display: Final = ContextVar[ProgressDisplay | None]("kafkalite.progress_display", default=None)
+"""The command line sets this on a terminal."""
 
 
 def warn_caller(message: str) -> None:

@@ -226,6 +226,8 @@ bool add_batch(Commit *commit, Batch *batch, PyObject *topic, PyObject *log_id_o
     if (!put_rows(commit, batch, has_key_index, max_timestamp)) {
         return false;
     }
+    uint64_t indexed_count = has_key_index ? (uint64_t)batch->count : 0;
+    add64(commit->positions + POSITIONS_AT_WORK, BATCH_WORK + indexed_count);
     if (!add_frame(commit, batch, ends_operation)) {
         return false;
     }
@@ -354,26 +356,26 @@ static bool plan_maintenance(Commit *commit)
     if (!to_integer(fixed(commit, FIXED_READER_CHECK_INTERVAL), &reader_check_interval)) {
         return false;
     }
-    int64_t check_batches;
-    if (!to_integer(fixed(commit, FIXED_CHECK_BATCHES), &check_batches)) {
+    int64_t check_work;
+    if (!to_integer(fixed(commit, FIXED_CHECK_WORK), &check_work)) {
         return false;
     }
 
-    unsigned long long batches_before = load64(commit->old_positions + POSITIONS_AT_BATCHES);
-    unsigned long long batches = load64(commit->positions + POSITIONS_AT_BATCHES);
+    unsigned long long work_before = load64(commit->old_positions + POSITIONS_AT_WORK);
+    unsigned long long work = load64(commit->positions + POSITIONS_AT_WORK);
     unsigned long long tail = load64(commit->positions + POSITIONS_AT_TAIL);
     unsigned long long segment_size = load64(commit->positions + POSITIONS_AT_SEGMENT_SIZE);
     unsigned long long spare_size = load64(commit->positions + POSITIONS_AT_SPARE_SIZE);
 
     bool wants_reader_check = commit->transaction_id % reader_check_interval == 0;
-    bool wants_checkpoint = batches / (uint64_t)check_batches != batches_before / (uint64_t)check_batches;
+    bool wants_checkpoint = work / (uint64_t)check_work != work_before / (uint64_t)check_work;
     bool wants_segment = spare_size == 0 && byte_in_segment(tail) > segment_size / 2;
     if (!wants_reader_check && !wants_checkpoint && !wants_segment) {
         return true;
     }
 
     PyObject *progress =
-        Py_BuildValue("LKKKKK", commit->transaction_id, batches_before, batches, tail, segment_size, spare_size);
+        Py_BuildValue("LKKKKK", commit->transaction_id, work_before, work, tail, segment_size, spare_size);
     if (own(commit, progress) == NULL) {
         return false;
     }

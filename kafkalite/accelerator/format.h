@@ -149,7 +149,8 @@ enum {
     POSITIONS_AT_BYTES = 85,
     POSITIONS_AT_FLUSHES = 93,
     POSITIONS_AT_FLUSH_US = 101,
-    POSITIONS_SIZE = 109,
+    POSITIONS_AT_WORK = 109,
+    POSITIONS_SIZE = 117,
 };
 
 /* The tables of keys and of their history: storage/index/key_index.py. A row has one *entry* for each record. A *token*
@@ -188,6 +189,7 @@ enum {
     FIRST_USER_LOG = 16,    /* storage/catalog.py */
     CACHED_LOGS = 100000,   /* storage/commit.py */
     NO_TRANSACTION = -1,    /* storage/commit.py */
+    BATCH_WORK = 8,         /* storage/index/checkpoint.py */
     AVERAGED_FLUSHES = 5,   /* storage/flush.py */
     MAX_PAGE_RECORDS = 512, /* local/read/table.py */
 };

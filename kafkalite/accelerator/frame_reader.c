@@ -1,4 +1,4 @@
-/* Copies batches out of the journal, and verifies the copies: Journal.read and frame.batch_of, for many frames.
+/* Copies batches out of the journal, and verifies the copies: batch_reads.read, for many frames.
  *
  * A *frame* is a batch after a header with its checksum, the *chain*. Readers hold no lock, so the cleaner may remove
  * or reuse a segment during a read. It then increments the counter Segments.changes, which release_map() checks.
@@ -9,10 +9,23 @@ enum {
     BYTES_PER_CHECK = 256 * 1024, /* how much is copied before Journal._checked is called again */
 };
 
-/* Return whether Segments.changes is the same as when the reader's segment was mapped. Returns false on error too. */
-static bool is_map_current(const FrameReader *reader)
+/* Reads consecutive batches of a log. Set `journal` and `log_id`, zero the rest, and end with release_map(). */
+typedef struct {
+    PyObject *journal; /* borrowed */
+    unsigned log_id;
+    bool is_stale; /* whether a segment was removed or reused during a read */
+
+    /* The mapped segment. */
+    PyObject *map; /* owned: the result of Journal._checked */
+    Py_buffer buffer;
+    int64_t segment;
+    int64_t copied_bytes;
+} FrameReader;
+
+/* Return whether Segments.changes still has the value from when a segment was located. Returns false on error too. */
+static bool is_unchanged_since(PyObject *journal, PyObject *earlier_changes)
 {
-    PyObject *counter = PyObject_GetAttr(reader->journal, NAME(Journal, _changes));
+    PyObject *counter = PyObject_GetAttr(journal, NAME(Journal, _changes));
     if (counter == NULL) {
         return false;
     }
@@ -22,18 +35,17 @@ static bool is_map_current(const FrameReader *reader)
         return false;
     }
 
-    PyObject *changes_when_mapped = PyTuple_GetItem(reader->map, MAPPED_CHANGES);
-    bool is_current = PyObject_RichCompareBool(changes, changes_when_mapped, Py_EQ) == 1;
+    bool is_unchanged = PyObject_RichCompareBool(changes, earlier_changes, Py_EQ) == 1;
     Py_DECREF(changes);
-    return is_current;
+    return is_unchanged;
 }
 
 /* Release the mapped segment, if any. Returns whether all that the reader has read is valid: no exception is set, and
  * no segment was removed or reused meanwhile. */
-bool release_map(FrameReader *reader)
+static bool release_map(FrameReader *reader)
 {
     if (reader->map != NULL && !PyErr_Occurred()) {
-        if (!is_map_current(reader)) {
+        if (!is_unchanged_since(reader->journal, PyTuple_GetItem(reader->map, MAPPED_CHANGES))) {
             reader->is_stale = true;
         }
     }
@@ -120,10 +132,16 @@ static PyObject *copy_verified(const uint8_t *frame, unsigned log_id, int64_t po
     return batch;
 }
 
-/* Read a frame through Journal.read, and return what copy_verified() returns for it. */
-static PyObject *read_without_map(const FrameReader *reader, int64_t position, int64_t length)
+/* Return whether C reads a batch with this position and length. */
+static bool is_readable(int64_t position, int64_t length)
 {
-    PyObject *method = PyObject_GetAttr(reader->journal, NAME(Journal, read));
+    return position >= 0 && length >= BATCH_HEADER_SIZE && length <= MAX_DECODED_BYTES;
+}
+
+/* Read a frame through a method of the journal, and return what copy_verified() returns for it. */
+static PyObject *read_with_method(PyObject *journal, PyObject *name, unsigned log_id, int64_t position, int64_t length)
+{
+    PyObject *method = PyObject_GetAttr(journal, name);
     if (method == NULL) {
         return NULL;
     }
@@ -135,17 +153,98 @@ static PyObject *read_without_map(const FrameReader *reader, int64_t position, i
     Slice frame;
     bool is_read = slice_of(frame_object, &frame);
     if (is_read && frame.size == (size_t)frame_size) {
-        batch = copy_verified(frame.data, reader->log_id, position, length);
+        batch = copy_verified(frame.data, log_id, position, length);
     }
     Py_XDECREF(frame_object);
     return batch;
 }
 
+#ifdef HAVE_PREAD
+
+/* Return a new reference to a segment's entry in Journal._lookup_files. Returns NULL on error, or if there is none. */
+static PyObject *find_lookup_file(PyObject *journal, int64_t segment)
+{
+    PyObject *files = PyObject_GetAttr(journal, NAME(Journal, _lookup_files));
+    if (files == NULL) {
+        return NULL;
+    }
+
+    PyObject *cached_file = NULL;
+    PyObject *segment_object = PyLong_FromLongLong(segment);
+    if (segment_object != NULL) {
+        cached_file = Py_XNewRef(PyDict_GetItemWithError(files, segment_object));
+        Py_DECREF(segment_object);
+    }
+    Py_DECREF(files);
+    return cached_file;
+}
+
+/* Read `size` bytes at a position of an OpenSegment. Returns false on error, or if the read fails or is short. */
+static bool read_segment(PyObject *open_segment, int64_t position, uint8_t *buffer, size_t size)
+{
+    int64_t fd;
+    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_FD), &fd)) {
+        return false;
+    }
+    int64_t segment_start;
+    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_START), &segment_start)) {
+        return false;
+    }
+
+    ssize_t read_size;
+    Py_BEGIN_ALLOW_THREADS
+    read_size = pread((int)fd, buffer, size, segment_start + byte_in_segment((uint64_t)position));
+    Py_END_ALLOW_THREADS
+    return read_size == (ssize_t)size;
+}
+
+/* Do the common case of Journal.read_isolated, whose segment is open, and return what copy_verified() returns for the
+ * frame. Declines anything else, which Python then repeats and reports. */
+static PyObject *read_from_open_file(PyObject *journal, unsigned log_id, Location location)
+{
+    /* This reference keeps the descriptor open, even if another thread removes it from the cache during the read. */
+    PyObject *cached_file = find_lookup_file(journal, segment_of((uint64_t)location.position));
+    if (cached_file == NULL) {
+        return NULL;
+    }
+
+    PyObject *batch = NULL;
+    size_t frame_size = FRAME_HEADER_SIZE + (size_t)location.length;
+    uint8_t *frame = PyMem_Malloc(frame_size);
+    PyObject *open_segment = PyTuple_GetItem(cached_file, CACHED_FILE_SEGMENT);
+    if (frame != NULL && read_segment(open_segment, location.position, frame, frame_size)) {
+        if (is_unchanged_since(journal, PyTuple_GetItem(cached_file, CACHED_FILE_CHANGES))) {
+            batch = copy_verified(frame, log_id, location.position, location.length);
+        }
+    }
+    PyMem_Free(frame);
+    Py_DECREF(cached_file);
+    return batch;
+}
+
+#endif
+
+/* Return a batch for a lookup by key, which uses no map, as a new bytes object. Returns NULL on error, or to decline a
+ * batch that is damaged or too large. */
+PyObject *read_isolated_batch(PyObject *journal, unsigned log_id, Location location)
+{
+    if (!is_readable(location.position, location.length)) {
+        return NULL;
+    }
+#ifdef HAVE_PREAD
+    PyObject *batch = read_from_open_file(journal, log_id, location);
+    if (batch != NULL || PyErr_Occurred()) {
+        return batch;
+    }
+#endif
+    return read_with_method(journal, NAME(Journal, read_isolated), log_id, location.position, location.length);
+}
+
 /* Return the batch of `length` bytes whose frame is at `position`, as a new bytes object. It counts only after
  * release_map() has returned true. Returns NULL on error, or to decline a batch that is damaged or too large. */
-PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
+static PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
 {
-    if (position < 0 || length < BATCH_HEADER_SIZE || length > MAX_DECODED_BYTES) {
+    if (!is_readable(position, length)) {
         return NULL;
     }
     if (!map_segment(reader, position)) {
@@ -158,7 +257,7 @@ PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length)
     if (start + frame_size > reader->buffer.len) {
         /* Either this platform reads without maps, or the frame is outside its segment and Journal.read reports that.
          */
-        return read_without_map(reader, position, length);
+        return read_with_method(reader->journal, NAME(Journal, read), reader->log_id, position, length);
     }
     return copy_verified((const uint8_t *)reader->buffer.buf + start, reader->log_id, position, length);
 }

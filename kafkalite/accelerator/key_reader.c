@@ -4,12 +4,18 @@
  */
 #include "reads.h"
 
+/* The log whose batches are read. */
+typedef struct {
+    PyObject *journal; /* borrowed */
+    unsigned id;
+} Log;
+
 /* Read and open the batch of a record. `*batch` owns the bytes that the decoder points into: this function replaces
  * that reference, and the caller releases the last one. Returns false on error, or to decline. */
-static bool open_location(FrameReader *reader, Decoder *decoder, Location location, PyObject **batch)
+static bool open_location(Log log, Decoder *decoder, Location location, PyObject **batch)
 {
     Py_XDECREF(*batch);
-    *batch = read_batch_at(reader, location.position, location.length);
+    *batch = read_isolated_batch(log.journal, log.id, location);
     Slice bytes;
     if (!slice_of(*batch, &bytes)) {
         return false;
@@ -32,9 +38,9 @@ static unsigned long long unpublished_tail(const Search *search)
 
 /* Decode the record at a location into `fields`. Returns false on error, or to decline. In any case, the caller
  * releases `*batch` and the fields. */
-static bool read_fields(FrameReader *reader, Decoder *decoder, Location location, PyObject **batch, PyObject **fields)
+static bool read_fields(Log log, Decoder *decoder, Location location, PyObject **batch, PyObject **fields)
 {
-    if (!open_location(reader, decoder, location, batch)) {
+    if (!open_location(log, decoder, location, batch)) {
         return false;
     }
     if (!skip_to(decoder, location.offset)) {
@@ -66,17 +72,17 @@ static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
         .is_backward = true,
         .locations = &location,
     };
-    FrameReader reader = {0};
+    Log log;
     Decoder decoder = {0};
     PyObject *record_type;
     PyObject *topic;
     PyObject *partition;
     if (!PyArg_ParseTuple(arguments, "OOLIy#OOOOO", &search.transaction, &search.flush_words, &search.epoch,
-                          &search.log_id, &search.token, &search.token_size, &reader.journal, &decoder.get_decompress,
+                          &search.log_id, &search.token, &search.token_size, &log.journal, &decoder.get_decompress,
                           &record_type, &topic, &partition)) {
         return NULL;
     }
-    reader.log_id = search.log_id;
+    log.id = search.log_id;
 
     if (!search_key(&search)) {
         return decline(LOOKUPS);
@@ -89,9 +95,7 @@ static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
     PyObject *batch = NULL;
     PyObject *fields[COLUMNS] = {0};
     PyObject *record = NULL;
-    bool is_read = read_fields(&reader, &decoder, location, &batch, fields);
-    bool is_current = release_map(&reader);
-    if (is_read && is_current) {
+    if (read_fields(log, &decoder, location, &batch, fields)) {
         record = new_record(record_type, topic, partition, fields);
     }
 
@@ -289,13 +293,13 @@ static bool add_record(Page *page, Decoder *decoder, int64_t offset)
 
 /* Open the page's next batch, and charge it to the budget. Returns false on error, or to decline if C cannot read the
  * batch or the budget is used up. */
-static bool open_next_batch(Page *page, FrameReader *reader, Decoder *decoder, Location location)
+static bool open_next_batch(Page *page, Log log, Decoder *decoder, Location location)
 {
     /* A page can have hundreds of large batches, for which Ctrl-C should not have to wait. */
     if (PyErr_CheckSignals() < 0) {
         return false;
     }
-    if (!open_location(reader, decoder, location, &page->batch)) {
+    if (!open_location(log, decoder, location, &page->batch)) {
         return false;
     }
 
@@ -305,7 +309,7 @@ static bool open_next_batch(Page *page, FrameReader *reader, Decoder *decoder, L
 }
 
 /* Add the records at an array of `count` locations, until the page is full. Returns false on error, or to decline. */
-static bool fill_page(Page *page, FrameReader *reader, Decoder *decoder, const char *locations, size_t count)
+static bool fill_page(Page *page, Log log, Decoder *decoder, const char *locations, size_t count)
 {
     for (size_t index = 0; index < count; index++) {
         /* The array is in a bytes object, and so may not be aligned. */
@@ -317,7 +321,7 @@ static bool fill_page(Page *page, FrameReader *reader, Decoder *decoder, const c
         }
 
         if (location.offset > decoder->last_offset) {
-            if (!open_next_batch(page, reader, decoder, location)) {
+            if (!open_next_batch(page, log, decoder, location)) {
                 return false;
             }
         }
@@ -342,12 +346,12 @@ static void close_page(Page *page)
 static PyObject *read_key(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
     Page page = {0};
-    FrameReader reader = {0};
+    Log log;
     Decoder decoder = {.last_offset = -1}; /* No batch is open yet. */
     const char *locations;
     Py_ssize_t locations_size;
     if (!PyArg_ParseTuple(arguments, "OOOOIy#LOOLdd", &page.fetched_type, &page.columns_type, &decoder.get_decompress,
-                          &reader.journal, &reader.log_id, &locations, &locations_size, &page.next_start, &page.source,
+                          &log.journal, &log.id, &locations, &locations_size, &page.next_start, &page.source,
                           &page.partition, &page.full_bytes, &page.max_bytes, &page.max_entries)) {
         return NULL;
     }
@@ -356,10 +360,8 @@ static PyObject *read_key(PyObject *Py_UNUSED(module), PyObject *arguments)
         return decline(LOOKUPS);
     }
 
-    bool is_read = fill_page(&page, &reader, &decoder, locations, (size_t)locations_size / sizeof(Location));
-    bool is_current = release_map(&reader);
     bool is_complete = false;
-    if (is_read && is_current) {
+    if (fill_page(&page, log, &decoder, locations, (size_t)locations_size / sizeof(Location))) {
         is_complete = end_part(&page);
     }
 

@@ -89,7 +89,15 @@ static bool load_payload(Commit *commit, Batch *batch, PyObject *payload)
     return to_slice(bytes, &batch->payload);
 }
 
-/* Add an Append, and return its base offset, which the commit owns. Declines records that are scheduled for later. */
+/* Return whether a Prepared leaves its batch whole. Returns false on error too. */
+static bool has_no_parts(Commit *commit, PyObject *prepared)
+{
+    PyObject *parts = get_attribute(commit, prepared, NAME(Prepared, parts));
+    return parts != NULL && PyObject_Not(parts) == 1;
+}
+
+/* Add an Append, and return its base offset, which the commit owns. Declines records that are scheduled for later, and
+ * a batch that is stored in parts. */
 static PyObject *add_append(Commit *commit, PyObject *append, bool ends_operation, int64_t *room)
 {
     PyObject *log_id;
@@ -109,6 +117,9 @@ static PyObject *add_append(Commit *commit, PyObject *append, bool ends_operatio
         return NULL;
     }
     if (PyObject_IsTrue(schedule_ids) != 0) {
+        return NULL;
+    }
+    if (prepared != Py_None && !has_no_parts(commit, prepared)) {
         return NULL;
     }
     if (!load_payload(commit, &batch, payload)) {

@@ -34,7 +34,9 @@
     X(Journal, _checked) \
     X(Journal, _files) \
     X(Journal, _linked) \
+    X(Journal, _lookup_files) \
     X(Journal, read) \
+    X(Journal, read_isolated) \
     X(Journal, segments) \
     /* storage/journal/segment.py */ \
     X(Segments, root) \
@@ -47,6 +49,7 @@
     X(Operation, expectations) \
     X(Operation, is_done) \
     X(Operation, offsets) \
+    X(Prepared, parts) \
     /* common/encoder.py */ \
     X(TopicEncoder, _keyless_partition) \
     X(TopicEncoder, _plan) \
@@ -113,7 +116,7 @@ enum {
     FIXED_DISK = 15,
     FIXED_PLAIN_WRITE = 16,
     FIXED_READER_CHECK_INTERVAL = 17,
-    FIXED_CHECK_BATCHES = 18,
+    FIXED_CHECK_WORK = 18,
     FIXED_TABLE_WORDS = 19,
 };
 

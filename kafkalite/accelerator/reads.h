@@ -67,22 +67,8 @@ bool take_record(Decoder *decoder, PyObject **fields);
 bool add_to_columns(Decoder *decoder, PyObject *const *columns);
 void close_decoder(Decoder *decoder);
 
-/* Reads the batches of a log (frame_reader.c). Set `journal` and `log_id`, zero the rest, and end with release_map().
- */
-typedef struct {
-    PyObject *journal; /* borrowed */
-    unsigned log_id;
-    bool is_stale; /* whether a segment was removed or reused during a read */
-
-    /* The mapped segment. */
-    PyObject *map; /* owned: the result of Journal._checked */
-    Py_buffer buffer;
-    int64_t segment;
-    int64_t copied_bytes;
-} FrameReader;
-
-PyObject *read_batch_at(FrameReader *reader, int64_t position, int64_t length);
-bool release_map(FrameReader *reader);
+/* frame_reader.c */
+PyObject *read_isolated_batch(PyObject *journal, unsigned log_id, Location location);
 
 /* In place of an optional number that is None. */
 enum {

@@ -31,7 +31,7 @@ from kafkalite import KafkaliteError, __version__, accelerator
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
 from kafkalite.extras import HAS_NETWORK, NETWORK_IS_MISSING
-from kafkalite.log import printable
+from kafkalite.log import printable, progress_display
 from kafkalite.system import background, log_lines, streams
 
 FAILED = 1
@@ -127,7 +127,8 @@ class RootCommand(LazyGroup):
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, and flush its output."""
         try:
-            result = super().invoke(ctx)
+            with _showing_recovery():
+                result = super().invoke(ctx)
             sys.stdout.flush()  # This detects a closed pipe before the interpreter exits.
         except (KafkaliteError, CommandFailedError) as error:
             show_error(error)
@@ -156,6 +157,22 @@ class RootCommand(LazyGroup):
             ctx.exit(FAILED)
 
         return result
+
+
+@contextlib.contextmanager
+def _showing_recovery() -> Iterator[None]:
+    """On a terminal, show a progress bar whenever opening a store rebuilds its index."""
+    if sys.stderr is None or not sys.stderr.isatty():
+        yield
+        return
+
+    from kafkalite.cli.progress_bar import PhaseBar  # noqa: PLC0415  (slow to import)
+
+    token = progress_display.set(PhaseBar())
+    try:
+        yield
+    finally:
+        progress_display.reset(token)
 
 
 def _close_broken_output() -> None:

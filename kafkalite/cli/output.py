@@ -36,6 +36,7 @@ from rich.progress import (
     ProgressColumn,
     SpinnerColumn,
     Task,
+    TaskProgressColumn,
     TextColumn,
     TimeElapsedColumn,
     TransferSpeedColumn,
@@ -48,7 +49,7 @@ from kafkalite.log import plural as plural  # noqa: PLC0414  (commands use it fr
 from kafkalite.model import utc_time
 from kafkalite.system import log_lines
 
-Unit = Literal["bytes", "items"]
+Unit = Literal["bytes", "items", "percent"]
 SILENT_SECONDS: Final = 1.0
 STEP_SECONDS: Final = 0.1
 _SIZES: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
@@ -230,6 +231,8 @@ def _columns(total: int | None, unit: Unit) -> list[Any]:
 
     if unit == "bytes":
         columns += [DownloadColumn(binary_units=True), TransferSpeedColumn()]
+    elif unit == "percent":
+        columns.append(TaskProgressColumn())
     elif total is not None:
         columns += [MofNCompleteColumn(), _Rate()]
     else:

@@ -8,6 +8,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from kafkalite.cli.output import Unit, progress
+from kafkalite.noop import do_nothing
 
 
 @contextlib.contextmanager
@@ -25,3 +26,25 @@ def progress_callback(what: str, unit: Unit) -> Iterator[Callable[[int, int], No
             reported = done
 
         yield on_progress
+
+
+class PhaseBar:
+    """A `ProgressDisplay`: a bar for the current phase of a recovery."""
+
+    def __init__(self) -> None:
+        self._stack = contextlib.ExitStack()
+        self._phase: str | None = None
+        self._on_progress: Callable[[int, int], None] = do_nothing
+
+    def show(self, phase: str, percent: int) -> None:
+        """Advance the bar, or replace it if the phase is a new one."""
+        if phase != self._phase:
+            self.close()
+            self._phase = phase
+            self._on_progress = self._stack.enter_context(progress_callback(phase, "percent"))
+        self._on_progress(percent, 100)
+
+    def close(self) -> None:
+        """Remove the bar."""
+        self._phase = None
+        self._stack.close()

@@ -54,6 +54,8 @@ class Prepared(NamedTuple):
     """The values for the log of delayed records."""
     rows: Sequence[tuple[bytes, bytes | None]] = ()
     """The rows that a batch of an internal log sets."""
+    parts: Sequence[SealedBatch] = ()
+    """The small batches to store instead of a large one, in a topic with a key index."""
 
 
 class Append(NamedTuple):

@@ -62,10 +62,14 @@ def retrying(attempt: Callable[[*Args], T], *args: *Args) -> T:
             failed_positions += (error.row.position,)
 
 
-def read(journal: Journal, log_id: int, row: BatchRow) -> memoryview:
-    """Return the verified bytes of a batch. Raises `UnreadableBatchError`."""
+def read(journal: Journal, log_id: int, row: BatchRow, *, is_isolated: bool = False) -> memoryview:
+    """Return the verified bytes of a batch. Raises `UnreadableBatchError`.
+
+    The read `is_isolated` if the batches after this one will not be read next.
+    """
+    read_bytes = journal.read_isolated if is_isolated else journal.read
     try:
-        frame_bytes = journal.read(row.position, frame.HEADER_SIZE + row.length)
+        frame_bytes = read_bytes(row.position, frame.HEADER_SIZE + row.length)
         view = frame.batch_of(frame_bytes, row.position, log_id)
     except CorruptRecordError as error:
         raise unreadable(log_id, row) from error

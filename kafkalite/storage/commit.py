@@ -72,6 +72,7 @@ from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import BYTE_MASK
 from kafkalite.storage.preconditions import check_expectation, conflict
+from kafkalite.storage.prepared import stored_batches
 from kafkalite.storage.replica.leadership import Leadership
 from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
 from kafkalite.system import clock, disk
@@ -100,7 +101,10 @@ _pack_producer_key = index.PRODUCER_KEY.pack
 
 
 class Copy(NamedTuple):
-    """The cleaner's copy of consecutive batches of a log. It replaces them and keeps their offsets."""
+    """The cleaner's copy of consecutive batches of a log. It replaces them and keeps their offsets.
+
+    Several copies in one commit may also split a batch. Only the last of them has it in `replaced`.
+    """
 
     log_id: int
     batch: SealedBatch
@@ -220,6 +224,7 @@ class _Group:
             self.bytes,
             self.flushes,
             self.flush_us,
+            self.work,
         ) = positions
         self.tail = self.position
         """Where the journal ended before the transaction."""
@@ -248,7 +253,7 @@ NO_GROUP: Final = _Group((0,) * len(Positions._fields))
 """An empty group, which stands in until a transaction has begun."""
 
 _Progress = tuple[int, int, int, int, int, int]
-"""A transaction's id, `Positions.batches` before and after it, and then `tail`, `segment_size` and `spare_size`.
+"""A transaction's id, `Positions.work` before and after it, and then `tail`, `segment_size` and `spare_size`.
 
 It is a plain tuple because C builds it too.
 """
@@ -285,7 +290,7 @@ class FixedObjects(NamedTuple):
     disk: ModuleType
     plain_write: tuple[object, ...] | None
     reader_check_interval: int
-    check_batches: int
+    check_work: int
     table_words: memoryview
 
 
@@ -355,7 +360,7 @@ class Committer:
             disk=disk,
             plain_write=disk.PLAIN_WRITE,
             reader_check_interval=index.READER_CHECK_INTERVAL,
-            check_batches=checkpoint.CHECK_BATCHES,
+            check_work=checkpoint.CHECK_WORK,
             table_words=page.table_words,
         )
 
@@ -408,6 +413,11 @@ class Committer:
                 "more time, or run backups and checks in another process"
             )
         self.submit(operations, deadline.timeout())
+
+    @property
+    def has_committed(self) -> bool:
+        """Whether this process has begun a commit."""
+        return self._settings_epoch >= 0
 
     @property
     def has_queued(self) -> bool:
@@ -555,12 +565,12 @@ class Committer:
 
         This follows a transaction, still under WRITE. `accelerator/commit.c` repeats the conditions, to avoid the call.
         """
-        transaction_id, batches_before, batches, tail, segment_size, spare_size = progress
+        transaction_id, work_before, work, tail, segment_size, spare_size = progress
 
         if not transaction_id % index.READER_CHECK_INTERVAL:
             # LMDB cannot reuse pages that a reader may see. This removes dead readers, and finds a stopped one.
             self._stopped_reader = self._index.check_readers(transaction_id)
-        if batches // checkpoint.CHECK_BATCHES != batches_before // checkpoint.CHECK_BATCHES:
+        if checkpoint.needs_check(work_before, work):
             self.wants_checkpoint = True
         if not spare_size:
             # The next segment is prepared once the current one is half full. A small store grows only when it must.
@@ -570,15 +580,15 @@ class Committer:
         """Append one group in one transaction, and mark its operations as done."""
         transaction_id = NO_TRANSACTION
         group = NO_GROUP
-        batches_before = 0
+        work_before = 0
         count = 0
 
         def fill(transaction: lmdb.Transaction) -> None:
             # The code below needs these values after an error too.
-            nonlocal group, count, transaction_id, batches_before
+            nonlocal group, count, transaction_id, work_before
             transaction_id = transaction.id()
             group = self._begin(transaction, transaction_id)
-            batches_before = group.batches
+            work_before = group.work
             count = self._build(transaction, group, operations)
             if group.buffers:
                 self._put(transaction, group)
@@ -619,7 +629,7 @@ class Committer:
         # The cache is valid for the next transaction if this one has appended, and has not changed the catalog.
         if group.buffers and group.catalog == self._settings_epoch:
             self._next_transaction_id = transaction_id + 1
-        progress = (transaction_id, batches_before, group.batches, group.position, group.segment_size, group.spare_size)
+        progress = (transaction_id, work_before, group.work, group.position, group.segment_size, group.spare_size)
         self._plan_maintenance(progress)
 
     def _is_confirmed(self, group: _Group) -> bool:
@@ -703,7 +713,8 @@ class Committer:
                 # The segment must keep room for the END frame, which is only a header.
                 size = frame.HEADER_SIZE
                 for append in operation.appends:
-                    size += frame.MAX_OVERHEAD + len(append.batch.payload)
+                    for batch in stored_batches(append) if append.prepared else (append.batch,):
+                        size += frame.MAX_OVERHEAD + len(batch.payload)
                 if size > group.segment_size - (group.position & BYTE_MASK):
                     if count:
                         return count
@@ -815,6 +826,7 @@ class Committer:
         internal_rows: ledger.Rows = []
         key_entries: list[key_index.Entries] = []
         record_count = 0
+        indexed_count = 0
         position = group.position
         chain = group.chain
         catalog_end = group.catalog
@@ -836,40 +848,49 @@ class Committer:
                 # The catalog has changed since the topic was read. Update it in place, or raise if it was deleted.
                 catalog.revalidate(transaction, topic, group.catalog)
 
-            # Unpacking the batch is cheaper than reading five attributes.
-            _, _, _, payload, _, count, last_offset_delta, max_timestamp, producer_id, _, _ = batch
             log_end = log_ends.get(log_id)
             if log_end is None:
                 log_end = _begin_log(transaction, log_id, rows)
-            offset, log_max_timestamp = log_end
+            base_offset, log_max_timestamp = log_end
+            parts = stored_batches(append) if prepared else (batch,)
 
             # Check the batch. A duplicate is recognized first, because its original has already moved the log's end.
-            if producer_id >= 0:
+            if batch.producer_id >= 0:
                 original_offset = self._check_sequence(
-                    transaction, group, log_id, batch, offset, rows, operation.may_start_sequence
+                    transaction, group, log_id, parts[0], base_offset, rows, operation.may_start_sequence
                 )
                 if original_offset is not None:
                     offsets.append(original_offset)
                     continue
-            if expected_end is not None and expected_end != offset:
-                raise conflict(topic, log_id, expected_end, offset)
+            if expected_end is not None and expected_end != base_offset:
+                raise conflict(topic, log_id, expected_end, base_offset)
             if topic is not None and topic.has_append_rules:
-                self._apply_rules(operation, topic, append, offset, position)
+                self._apply_rules(operation, topic, append, base_offset, position)
 
-            # Build the frame.
-            if not remaining_appends:
-                flags = end_flag
-            last_frame = (batch, log_id, offset, chain, position)
-            head, chain = frame.encode_batch(batch, log_id, offset, era, flags, durable, chain, position)
-            length = BATCH_HEADER_SIZE + len(payload)
-            buffers += (head, payload, frame.PADDING[length & _ALIGNMENT_MASK])
+            # Build a frame and a row for each part.
+            offset = base_offset
+            for part in parts:
+                # Unpacking the batch is cheaper than reading four attributes.
+                _, _, _, payload, _, count, last_offset_delta, max_timestamp, _, _, _ = part
+                if not remaining_appends and part is parts[-1]:
+                    flags = end_flag
+                last_frame = (part, log_id, offset, chain, position)
+                head, chain = frame.encode_batch(part, log_id, offset, era, flags, durable, chain, position)
+                length = BATCH_HEADER_SIZE + len(payload)
+                buffers += (head, payload, frame.PADDING[length & _ALIGNMENT_MASK])
 
-            # Build the rows.
-            if max_timestamp > log_max_timestamp:  # noqa: PLR1730  (max() is a call, on the hot path)
-                log_max_timestamp = max_timestamp
-            last_offset = offset + last_offset_delta
-            row_key = _pack_batch_key(index.BATCH, log_id, last_offset)
-            rows.append((row_key, _pack_batch_row(position, length, log_max_timestamp)))
+                if max_timestamp > log_max_timestamp:  # noqa: PLR1730  (max() is a call, on the hot path)
+                    log_max_timestamp = max_timestamp
+                last_offset = offset + last_offset_delta
+                row_key = _pack_batch_key(index.BATCH, log_id, last_offset)
+                rows.append((row_key, _pack_batch_row(position, length, log_max_timestamp)))
+
+                offset = last_offset + 1
+                record_count += count
+                padding_size = -length & _ALIGNMENT_MASK
+                position += frame.HEADER_SIZE + length + padding_size
+
+            # Build the rows that the records set. A batch of an internal log has only one part.
             if log_id < FIRST_USER_LOG:
                 if prepared:
                     record_rows = prepared.rows
@@ -878,15 +899,13 @@ class Committer:
                 internal_rows += record_rows
                 # A new version makes all processes read their topics again. New log start offsets do not need one.
                 if log_id == CATALOG_LOG and not catalog.only_trims(record_rows):
-                    catalog_end = last_offset + 1
+                    catalog_end = offset
             elif topic is not None and topic.settings["key_index"]:
-                key_entries.append(key_index.entries_of(log_id, batch, offset, prepared))
+                key_entries.append(key_index.entries_of(log_id, batch, base_offset, prepared))
+                indexed_count += batch.count
 
-            offsets.append(offset)
-            log_ends[log_id] = (last_offset + 1, log_max_timestamp)
-            record_count += count
-            padding_size = -length & _ALIGNMENT_MASK
-            position += frame.HEADER_SIZE + length + padding_size
+            offsets.append(base_offset)
+            log_ends[log_id] = (offset, log_max_timestamp)
 
         operation.offsets = offsets
         if not buffers:
@@ -910,8 +929,10 @@ class Committer:
         group.chain = chain
         group.catalog = catalog_end
         group.commits += 1
-        group.batches += len(buffers) // _BUFFERS_PER_FRAME
+        frame_count = len(buffers) // _BUFFERS_PER_FRAME
+        group.batches += frame_count
         group.records += record_count
+        group.work += checkpoint.BATCH_WORK * frame_count + indexed_count
 
     def _add_copies(self, transaction: lmdb.Transaction, group: _Group, operation: Operation) -> None:
         """Add a `Relocation` to the group, and replace the rows of the copied batches."""
@@ -925,7 +946,7 @@ class Committer:
 
         rows_by_log: dict[int, list[tuple[int, BatchRow]]] = {}
         for copy in copies:
-            log_id, batch, base_offset, leader_epoch, replaced_rows, _ = copy
+            log_id, batch, base_offset, leader_epoch, _, _ = copy
             flags = frame.RELOCATED
             if copy is copies[-1]:
                 flags |= frame.COMMIT
@@ -935,22 +956,26 @@ class Committer:
             size = batch.size
             group.buffers += (head, batch.payload, frame.PADDING[size & _ALIGNMENT_MASK])
 
-            # The copy inherits the last offset and the log's maximum timestamp from the last batch that it replaces.
-            row = replaced_rows[-1]._replace(position=group.position, length=size, is_copy=True)
+            last_offset = base_offset + batch.last_offset_delta
+            row = BatchRow(last_offset, group.position, size, batch.max_timestamp, is_copy=True)
             rows_by_log.setdefault(log_id, []).append((base_offset, row))
             group.position += frame.padded_size(size)
 
-        def replace_rows(transaction: lmdb.Transaction) -> None:
+        def replace_rows(transaction: lmdb.Transaction) -> int:
+            """Return the work that this adds to a recovery."""
+            work = 0
             # The key index comes first, because it may need the old rows to find the records that a copy omits.
             for copy in copies:
-                key_index.remove_dropped(
+                dropped_count = key_index.remove_dropped(
                     transaction, self._journal, copy.log_id, copy.batch, copy.base_offset, copy.dropped
                 )
+                work += checkpoint.work_of_copy(len(copy.replaced), dropped_count)
             for log_id, rows in rows_by_log.items():
                 ledger.replace_batches(transaction, log_id, rows)
+            return work
 
         group.changes.append(replace_rows)
-        replace_rows(transaction)
+        group.work += replace_rows(transaction)
         operation.end = group.position
 
     def _check_sequence(
@@ -1055,6 +1080,7 @@ class Committer:
             group.bytes,
             group.flushes,
             group.flush_us,
+            group.work,
         )
         transaction.put(index.POSITIONS, positions_row)
 

@@ -37,7 +37,7 @@ from kafkalite.storage.index import index, secondary
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.preconditions import conflict
-from kafkalite.storage.prepared import prepare
+from kafkalite.storage.prepared import prepare, prepare_all
 from kafkalite.storage.snapshot import Snapshot
 
 SCHEDULED: Final = b"s"
@@ -274,7 +274,7 @@ def deliver(snapshot: Snapshot, journal: Journal, queue: bytes, now_ms: int) -> 
         for _, batch_records in groupby(records, lambda record: min(0, record.timestamp_ms)):
             columns = _columns_of(batch_records)
             appends.append(Append(topic.log_id(partition), encoder.seal(columns), topic))
-    return appends
+    return list(prepare_all(appends))
 
 
 def _columns_of(records: Iterator[Scheduled]) -> RawColumns:

@@ -168,6 +168,7 @@ class Engine:
         self._known_schedule_changes = self._schedule_changes[0]
 
         self._checkpoints = background.BackgroundThread("kafkalite-checkpoint")
+        self._must_renew_checkpoint = False
         self._taking_checkpoint = threading.RLock()
         # Registering the lock defers any `close()` in a thread that holds it, such as one that a finalizer calls.
         lifecycle.register_lock(self._taking_checkpoint)
@@ -604,39 +605,46 @@ class Engine:
     # Copies of the index
 
     def checkpoint_later(self, *, renews: bool = False) -> None:
-        """Have the background thread call `check_checkpoint`."""
-        self.committer.wants_checkpoint = False
-        self.later(0, partial(Engine.check_checkpoint, renews=renews))
+        """Have the background thread call `check_checkpoint`. With `renews`, replace an existing one in any case.
 
-    def check_checkpoint(self, *, renews: bool = False) -> None:
-        """Start taking a checkpoint in its own thread if one is due. With `renews`, also replace any existing one.
-
-        The cleaner passes `renews` when it has probably freed the segment in which the existing checkpoint ends.
+        A purge passes `renews`, because the old checkpoint has the erased keys.
         """
-        with interrupts.suppress(KafkaliteError, OSError):
-            uses_checkpoints = self.settings()["durability"] != "none"
-            may_start = uses_checkpoints and is_free_within(self._taking_checkpoint, 0)
-            place = self.current_location()
-            if not may_start:
-                return
+        self.committer.wants_checkpoint = False
+        if renews:
+            self._must_renew_checkpoint = True
+        self.later(0, Engine.check_checkpoint)
 
-            must_renew = renews and place.checkpoint.exists()
-            if must_renew or checkpoint.is_due(self.index, place):
-                self._checkpoints.after(0, self._weak_task(Engine._take_checkpoint))
+    def check_checkpoint(self) -> None:
+        """Start taking a checkpoint in its own thread, if one is due."""
+        if self._is_checkpoint_due():
+            self._checkpoints.after(0, self._weak_task(Engine._take_checkpoint_if_due))
+
+    def _is_checkpoint_due(self) -> bool:
+        with interrupts.suppress(KafkaliteError, OSError):
+            place = self.current_location()
+            if self._must_renew_checkpoint and place.checkpoint.exists():
+                return True
+            return self.settings()["durability"] != "none" and checkpoint.is_due(self.index, place)
+        return False
+
+    def _take_checkpoint_if_due(self) -> None:
+        """Wait for a checkpoint that this process is taking, and take another if that is still due."""
+        is_free_within(self._taking_checkpoint, None)
+        if self._is_checkpoint_due():
+            self._take_checkpoint()
 
     def _take_checkpoint(self) -> None:
         """Copy the index for a later recovery; a failure is retried at the next check."""
         try:
             with self._taking_checkpoint:
                 if self.is_open:
-                    covered_batches = checkpoint.take(
+                    self._must_renew_checkpoint = False
+                    checkpoint.take(
                         self.index,
                         self.current_location(),
                         lambda tail: self.flusher.wait(tail, Deadline(DEFAULT_TIMEOUT)),
                         self._room_for_checkpoint,
                     )
-                    # `checkpoint.is_due` counts the batches that are appended from this number on.
-                    self.write_index(checkpoint.set_covered, covered_batches)
         except (KafkaliteError, OSError) as error:
             interrupts.reraise()
             rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
@@ -926,6 +934,9 @@ class Engine:
         try:
             if self.users == 1 and self.is_open and not self.index.is_retired():
                 self.hooks.before_close()
+                # A short process may end before its background thread has taken the checkpoint that it has made due.
+                if self._is_ready and self.committer.has_committed:
+                    self._take_checkpoint_if_due()
         finally:
             self._release_handle()
 

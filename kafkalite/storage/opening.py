@@ -70,20 +70,22 @@ from kafkalite.storage.journal.journal import Journal, valid_frames
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.rebuild_progress import RebuildProgress, take_after_rebuild
 from kafkalite.system import clock, disk, machine, member_file, permissions, shared_page
 from kafkalite.system.locks import RECOVER, Locks, is_store_open, shared_lock
 from kafkalite.system.shared_page import EMPTY, LONG_AGO, Flushed, SharedPage, read_leftover_page
 
 NO_BOOT_ID: Final = bytes(16)
 OPEN_TIMEOUT: Final = 60.0
+"""How long opening and closing wait for another process, unless that is making progress with a rebuild."""
 WRITE_WAIT_SECONDS: Final = 0.1
 """How long the first process of a container waits for WRITE, before it lets others have RECOVER for as long."""
 EXIT_SECONDS: Final = 5.0
 """How long a process that is exiting may keep some of its locks after it has released others."""
 NEW_STORE_MODE: Final = 0o664
 """Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
-MAX_DIGESTED_BYTES: Final = 64 * MIB
-"""An index up to this size is compared with the seal's digest. That takes about 10 ms for some 800,000 batches."""
+MAX_DIGESTED_BYTES: Final = 4 * MIB
+"""The seal has a digest of the contents of an index up to this size, and of the size and time of a larger one."""
 DIGEST_CHUNK_BYTES: Final = MIB // 4
 """The index is hashed in chunks of this size, which stay in the CPU's cache and need no new pages."""
 STORE_ID_SIZE: Final = 16
@@ -170,7 +172,7 @@ def _open_writable(
     """Open the store under RECOVER; None if another file has its path by then."""
     locks = Locks(fd)
     undo.callback(locks.recover.release)
-    locks.recover.take(OPEN_TIMEOUT)
+    take_after_rebuild(locks.recover, place.path, place.run, OPEN_TIMEOUT)
     if not replacement.is_current(place, fd):
         return None
 
@@ -284,7 +286,7 @@ def _open_locked(
     page.claims[space.CHECKPOINT] = 0
 
     if not is_index_trusted:
-        block = _rebuild(place, fd, block)
+        block = _rebuild(place, fd, block, page.rebuild_steps)
     index_seal = read_index_seal(place, block)
     page.is_sealed[0] = stays_sealed
     # Only an election begins an era of a replica.
@@ -661,7 +663,7 @@ def _write_index_seal(place: Place, fd: int, block: Superblock) -> None:
         index_inode=_inode(place.new_index),
         index_schema=index.SCHEMA,
         index_size=disk.path_size(place.new_index),
-        index_digest=_digest(place.new_index),
+        index_digest=_durable_digest(place.new_index),
     )
     with disk.opened(place.index_seal, write=True, create=place.access()) as seal_fd:
         disk.write(seal_fd, [superblock.encode(index_seal)], 0, superblock.SLOT_SIZE)
@@ -726,12 +728,28 @@ def _is_journal_ahead(place: Place, block: Superblock, tail: int, chain: int) ->
 
 
 def _digest(path: Path) -> int:
-    """Return the XXH3 of an index, which has no checksums of its own; 0 when it is too large to read on every open."""
-    if not 0 < disk.path_size(path) <= MAX_DIGESTED_BYTES:
-        return 0
+    """Return a hash that changes with an index, which has no checksums of its own.
+
+    A large index would take too long to read on every opening, so its size and modification time stand for it. The time
+    of its last change of status does not count, because a change of owner sets that.
+    """
     with disk.opened(path, write=False) as fd:
-        starts = range(0, disk.file_size(fd), DIGEST_CHUNK_BYTES)
-        return hash_parts(disk.read(fd, DIGEST_CHUNK_BYTES, start) for start in starts)
+        size = disk.file_size(fd)
+        if size <= MAX_DIGESTED_BYTES:
+            return hash_parts(disk.read(fd, DIGEST_CHUNK_BYTES, start) for start in range(0, size, DIGEST_CHUNK_BYTES))
+
+        # On Windows, LMDB sets the file's length, and with it the time, even if the store is only read.
+        modified_ns = 0 if disk.MAP_EXTENDS_FILE else disk.modified_ns(fd)
+        return hash_parts([b"%d %d" % (size, modified_ns)])
+
+
+def _durable_digest(path: Path) -> int:
+    """Return the `_digest` of a synced index, as it will also be after a power failure."""
+    if disk.path_size(path) > MAX_DIGESTED_BYTES:
+        # LMDB's sync leaves out the modification time.
+        with disk.opened(path, write=True) as fd, disk.translated(f"cannot flush {path}"):
+            disk.flush_with_times(fd)
+    return _digest(path)
 
 
 def _end_in_index(place: Place) -> tuple[int, int] | None:
@@ -759,21 +777,24 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
     return tail, chain
 
 
-def _rebuild(place: Place, fd: int, block: Superblock) -> Superblock:
+def _rebuild(place: Place, fd: int, block: Superblock, steps: memoryview | None = None) -> Superblock:
     """Rebuild the index: after a power cut from the checkpoint, otherwise from the whole journal.
 
     The index gets its name only when it is complete. Returns the superblock with the new era, without writing it.
+    `steps` is the counter in the shared page that shows other processes the progress.
     """
-    # This check needs the old index's file, so it precedes the removal.
+    # These two need the old index's file, so they precede the removal.
     was_power_lost = _was_power_lost(place, fd, block)
+    reason = _reason_for_rebuild(place, fd, block)
     _remove_index(place)
 
     try:
-        recovered = _resume_from_checkpoint(place, block) if was_power_lost else None
-        if recovered is None:
-            # The checkpoint does not fit the journal, or may be the copy of a wrong index.
-            disk.unlink(place.checkpoint)
-            recovered = _derive_index(place, block)
+        with RebuildProgress(place.path, reason, steps) as progress:
+            recovered = _resume_from_checkpoint(place, block, progress) if was_power_lost else None
+            if recovered is None:
+                # The checkpoint does not fit the journal, or may be the copy of a wrong index.
+                disk.unlink(place.checkpoint)
+                recovered = _derive_index(place, block, progress)
         if block.is_sealed:
             # This precedes the renaming: the new index may have the old one's inode, and must not pass for it.
             _write_index_seal(place, fd, block)
@@ -804,7 +825,7 @@ def rebuild_sealed(place: Place) -> None:
         state=SuperblockState.SEALED,
         tail=block.tail,
         tail_chain=block.tail_chain,
-        index_digest=_digest(place.index),
+        index_digest=_durable_digest(place.index),
     )
     superblock.write(file.fd, sealed)
     disk.unlink(place.index_seal)
@@ -819,21 +840,36 @@ def _was_power_lost(place: Place, fd: int, block: Superblock) -> bool:
     return block.state is SuperblockState.OPEN and not has_all_writes and disk.path_size(place.index) > 0
 
 
-def _resume_from_checkpoint(place: Place, block: Superblock) -> Superblock | None:
+def _reason_for_rebuild(place: Place, fd: int, block: Superblock) -> str:
+    """Return why an index is not trusted, for the log."""
+    if not disk.path_size(place.index):
+        return "it is missing"
+    if block.state is SuperblockState.FAILED:
+        return "a flush has failed"
+    if block.index_schema != index.SCHEMA:
+        return "another release of kafkalite wrote it"
+    if (block.device, block.journal_inode) != disk.identity(fd):
+        return "the store was copied or moved"
+    if _was_power_lost(place, fd, block):
+        return "the store was open when the machine stopped or its disk was unmounted"
+    return "it does not match the store"
+
+
+def _resume_from_checkpoint(place: Place, block: Superblock, progress: RebuildProgress) -> Superblock | None:
     """Recover from the checkpoint and the journal after it; None if that is impossible."""
     try:
-        if checkpoint.restore(place):
-            return _derive_index(place, block)
+        if checkpoint.restore(place, block, progress.report):
+            return _derive_index(place, block, progress)
     except (CorruptRecordError, StoreFailedError) as error:
         log().info("the checkpoint of %s is not used: %s", place.path, str(error))
     disk.unlink(place.new_index)
     return None
 
 
-def _derive_index(place: Place, block: Superblock) -> Superblock:
+def _derive_index(place: Place, block: Superblock, progress: RebuildProgress) -> Superblock:
     """Build `place.new_index` from the journal, and return the superblock with the resulting era."""
     with place.journal(block.store_id) as journal:
-        return recovery.rebuild(journal, place.new_index, block)
+        return recovery.rebuild(journal, place.new_index, block, progress)
 
 
 def _open_unwritable(place: Place, fd: int) -> Opened:
@@ -845,11 +881,11 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
     if block is None or not block.is_sealed or is_store_open(fd):
         raise unwritable.LocksNeededError(unwritable.why_locks_are_needed(fd))
 
-    if is_trusted(place, fd, block):  # noqa: SIM108  (too long for one expression)
+    if is_trusted(place, fd, block):
         environment = Index(place.index, read_only=True)
     else:
         # The index is missing or not trusted, as in a copy of the store, and this user cannot rebuild it in place.
-        environment = _private_index(place, block)
+        environment = _private_index(place, fd, block)
 
     try:
         # This process takes no LMDB locks, so each snapshot has to check that no writer has unsealed the store.
@@ -864,7 +900,7 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
         raise
 
 
-def _private_index(place: Place, block: Superblock) -> Index:
+def _private_index(place: Place, fd: int, block: Superblock) -> Index:
     """Derive the index of a sealed store in a temporary file, which loses its name as soon as it is open."""
     with contextlib.ExitStack() as stack:
         try:
@@ -874,7 +910,9 @@ def _private_index(place: Place, block: Superblock) -> Index:
             raise unwritable.LocksNeededError(problem) from error
 
         private_place = place._replace(index=directory / "index")
-        _derive_index(private_place, block)
+        reason = f"{_reason_for_rebuild(place, fd, block)}, and this user cannot store a new one"
+        with RebuildProgress(place.path, reason) as progress:
+            _derive_index(private_place, block, progress)
         return Index(private_place.new_index, read_only=True)
 
 
@@ -968,7 +1006,7 @@ def _seal(place: Place, opened: Opened) -> bool:
         state=SuperblockState.SEALED, generation=block.generation + 1, tail=positions.tail, tail_chain=positions.chain
     )
     if has_index:
-        sealed = sealed._replace(index_size=disk.path_size(place.index), index_digest=_digest(place.index))
+        sealed = sealed._replace(index_size=disk.path_size(place.index), index_digest=_durable_digest(place.index))
     else:
         # No file has the inode 0, so the next opening rebuilds the index.
         sealed = sealed._replace(index_inode=0, index_size=0, index_digest=0)

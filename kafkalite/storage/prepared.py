@@ -2,6 +2,9 @@
 
 Only a topic with a key index or a limit on old timestamps needs any, and scheduled records. Code under WRITE decodes a
 batch itself if it is small, or if the topic's settings have changed in the meantime.
+
+A lookup by key reads a whole batch for one record. So a large native batch for a topic with a key index is stored as
+small *parts*, whoever has written it. A batch in Kafka's format stays as it is, so that a fetch need not convert it.
 """
 
 from collections.abc import Sequence
@@ -13,9 +16,10 @@ from kafkalite.common.operation import Append, Prepared
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX, KIB
 from kafkalite.formats.records.batch import opened
-from kafkalite.formats.records.envelope import CODEC_BITS
+from kafkalite.formats.records.envelope import CODEC_BITS, MAGIC_NATIVE, SealedBatch, with_producer
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.records.split import split_for_lookups
 from kafkalite.storage import append_rules
 from kafkalite.storage.index import key_index
 
@@ -47,8 +51,10 @@ def prepare(append: Append) -> Append:
         _, columns = opened(batch)
         prepared = Prepared(columns.timestamps_ms, scheduled=_scheduled_values(topic, append, columns))
     elif topic.settings["key_index"]:
-        _, columns = opened(batch, with_headers=False)
-        prepared = Prepared(columns.timestamps_ms, key_index.by_row(log_id, [columns]))
+        may_split = batch.magic == MAGIC_NATIVE and batch.count > 1
+        envelope, columns = opened(batch, with_headers=may_split)
+        parts = split_for_lookups(envelope, columns) if may_split else ()
+        prepared = Prepared(columns.timestamps_ms, key_index.by_row(log_id, [columns]), parts=parts)
     elif topic.settings[append_rules.BEFORE] < INT64_MAX:
         # A limit on old timestamps needs the batch's minimum, which its header does not have.
         _, columns = opened(batch, with_headers=False)
@@ -75,6 +81,18 @@ def _scheduled_values(topic: TopicState, append: Append, columns: Columns) -> li
     return packed_records
 
 
+def stored_batches(append: Append) -> Sequence[SealedBatch]:
+    """Return the batches that the journal gets for an append. Only the first one has the append's producer."""
+    batch = append.batch
+    if append.prepared is None or not append.prepared.parts:
+        return (batch,)
+
+    first_part, *later_parts = append.prepared.parts
+    if batch.producer_id >= 0:
+        first_part = with_producer(first_part, batch.producer_id, batch.producer_epoch, batch.base_sequence)
+    return (first_part, *later_parts)
+
+
 def stored_bytes(append: Append) -> int:
     """Return about how many bytes a prepared append adds to the journal and the key index."""
     if append.prepared is None or append.topic is None:
@@ -83,4 +101,5 @@ def stored_bytes(append: Append) -> int:
     key_rows = append.prepared.keys or {}
     key_index_bytes = sum(len(row_key) + key_index.ENTRY.size * len(entries) for row_key, entries in key_rows.items())
     scheduled_bytes = sum(map(len, append.prepared.scheduled))
-    return append.batch.size + key_index_bytes + scheduled_bytes
+    batch_bytes = sum(batch.size for batch in stored_batches(append))
+    return batch_bytes + key_index_bytes + scheduled_bytes

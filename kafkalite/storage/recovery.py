@@ -58,8 +58,9 @@ from kafkalite.formats.records.envelope import HEADER_SIZE, Envelope, SealedBatc
 from kafkalite.storage import internal_logs, validation
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
-from kafkalite.storage.index import checkpoint, index, key_index, ledger, replacements, secondary
+from kafkalite.storage.index import checkpoint, index, key_index, key_recovery, ledger, replacements, secondary
 from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
+from kafkalite.storage.index.key_recovery import IndexedLog
 from kafkalite.storage.index.producers import next_state, state_with_copy
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import frame, segment
@@ -67,6 +68,7 @@ from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Extent, Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.rebuild_progress import RebuildProgress, Report
 
 ROWS_PER_TRANSACTION: Final = 20_000
 BYTES_PER_TRANSACTION: Final = 16 << 20
@@ -91,11 +93,11 @@ class SegmentPath(NamedTuple):
 class JournalScan:
     """One pass over a journal. Iterate `frames()`; afterward `end`, `durable` and `entered` have the results.
 
-    Pass `end` if it is known where the journal must end, and `start` to continue from a checkpoint.
+    Pass `end` if it is known where the journal must end, and a checkpoint's positions as `start` to continue there.
     """
 
     def __init__(
-        self, journal: Journal, path: SegmentPath, end: JournalEnd | None, start: JournalEnd | None = None
+        self, journal: Journal, path: SegmentPath, end: JournalEnd | None, start: Positions | None = None
     ) -> None:
         self._journal = journal
         self._path = path.headers
@@ -110,8 +112,9 @@ class JournalScan:
         """The end of the last complete commit so far."""
         self.durable = end.position if end else 0
         """The position up to which the journal is known to have been on disk."""
-        self.pending_start = start
+        self.pending_start = JournalEnd(start.tail, start.chain) if start else None
         """Where the checkpoint was taken, until the scan reaches it. Earlier frames are skipped."""
+        self._start_era = start.era if start else None
 
     def frames(self) -> Iterator[Frame]:
         """Yield the frames of all complete commits, in order; raises `CorruptRecordError` for damage."""
@@ -125,6 +128,7 @@ class JournalScan:
             if header.link:
                 # The cleaner has removed the predecessor, and it removes only what is durable and published.
                 self.durable = max(self.durable, header.start)
+                self._stop_skipping_at_link(header)
 
             if self.pending_start and expected_end and header.number < segment.number_of(self.pending_start.position):
                 # The checkpoint covers this whole segment.
@@ -176,6 +180,19 @@ class JournalScan:
         if self.end == self.pending_start:
             self.durable = max(self.durable, self.end.position)
             self.pending_start = None
+
+    def _stop_skipping_at_link(self, header: Header) -> None:
+        """Clear `pending_start` if the cleaner has freed its segment, which this one follows in the same era."""
+        if self.pending_start is None or header.era != self._start_era:
+            return
+        if header.skips(segment.number_of(self.pending_start.position)):
+            self.pending_start = None
+
+    def remaining_bytes(self) -> int:
+        """Return about how much of the journal is still to be read."""
+        position = (self.pending_start or self.end).position
+        sizes = (header.size for header in self._path if header.number >= segment.number_of(position))
+        return sum(sizes) - segment.byte_of(position)
 
     def _check_may_end_early(self, header: Header, next_header: Header | None) -> None:
         """Raise if the segment of `header`, whose chain breaks at `self.end`, is known to have been durable."""
@@ -328,8 +345,8 @@ class Derivation:
         """The rows to put, or to delete where the value is None."""
         self._state_bytes = 0
         """The size of the gathered rows of internal logs, whose values may be large."""
-        self._replaced: list[tuple[int, int, int]] = []
-        """The offsets that copies replace: log id, first and last offset."""
+        self._replaced: list[tuple[int, int, BatchRow]] = []
+        """The copies: each one's log id, base offset and row."""
 
         # What is gathered over the whole journal.
         self._max_timestamps: dict[int, int] = {}
@@ -340,18 +357,19 @@ class Derivation:
         """Rows that records of log 0 set, with the offset of their batch."""
         self._gaps: dict[int, list[_Gap]] = {}
         """The missing offsets of each log, in order. A later copy or removal must account for each gap."""
-        self.copied: set[int] = set()
-        """Logs with batches that the cleaner copied."""
+        self.copied: dict[int, list[int]] = {}
+        """The last offsets of the cleaner's copies, by log id."""
         self.ends: dict[int, int] = {}
         """The end offset of each log so far."""
-        self.frame_count = 0
+        self.work = 0
+        """What `Positions.work` is so far."""
 
         # What comes from a checkpoint.
         self._checkpoint_ends: dict[int, int] = {}
         """The end offset of each log when the checkpoint was taken."""
-        self.indexed: dict[int, int] = {}
-        """For each log whose key index in the checkpoint still counts, the offset up to which its keys are indexed."""
-        self.start: JournalEnd | None = None
+        self._indexed: dict[int, IndexedLog] = {}
+        """The logs whose key index is in the checkpoint."""
+        self.start: Positions | None = None
 
         is_checkpoint = target.read(index.get, index.POSITIONS) is not None
         if is_checkpoint:
@@ -360,8 +378,8 @@ class Derivation:
 
     def _resume_from(self, transaction: lmdb.Transaction) -> None:
         """Load from a checkpoint what a scan would have gathered up to there."""
-        positions = index.read_positions(transaction)
-        self.start = JournalEnd(positions.tail, positions.chain)
+        self.start = index.read_positions(transaction)
+        self.work = self.start.work
 
         for log_id in index.logs_in(transaction, index.BATCHES, index.LOGS):
             self.ends[log_id], self._max_timestamps[log_id] = index.log_end(transaction, log_id)
@@ -371,8 +389,7 @@ class Derivation:
             _, log_id, producer_id = index.PRODUCER_KEY.unpack(key)
             self._producers[log_id, producer_id] = ProducerState.decode(value)
 
-        indexed_logs = key_index.log_ids(transaction)
-        self.indexed = {log_id: end for log_id, end in self.ends.items() if log_id in indexed_logs}
+        self._indexed = {log_id: IndexedLog(self.ends[log_id]) for log_id in key_index.log_ids(transaction)}
 
         # The checkpoint's catalog counts as one batch, at the last offset of log 0.
         catalog_rows = [row for table in CATALOG_TABLES for row in index.rows(transaction, table)]
@@ -383,14 +400,15 @@ class Derivation:
         """Add one BATCH frame; returns its batch's envelope. Raises `CorruptRecordError` if it is not valid here."""
         log_id = batch_frame.log_id
         envelope = validation.check_batch(log_id, batch_frame.batch, with_groups=False)
-        self.frame_count += 1
+        self.work += checkpoint.BATCH_WORK
 
         key = index.BATCH_KEY.pack(index.BATCH, log_id, envelope.last_offset)
         if batch_frame.flags & frame.RELOCATED:
-            # The last offset is 0 here, because only the key stores it.
-            row = BatchRow(0, batch_frame.position, batch_frame.length, envelope.max_timestamp, is_copy=True)
+            row = BatchRow(
+                envelope.last_offset, batch_frame.position, batch_frame.length, envelope.max_timestamp, is_copy=True
+            )
             self._rows[key] = row.encode()
-            self._add_copy(log_id, envelope, batch_frame.position)
+            self._add_copy(batch_frame, envelope, row)
             self._track_producer(batch_frame, envelope, state_with_copy)
         else:
             # A row has its log's maximum timestamp so far. That never decreases, so a time can be found by bisection.
@@ -443,21 +461,21 @@ class Derivation:
             self._gaps.setdefault(log_id, []).append((end, envelope.base_offset, position))
         self.ends[log_id] = envelope.last_offset + 1
 
-    def _add_copy(self, log_id: int, envelope: Envelope, position: int) -> None:
+    def _add_copy(self, copy_frame: Frame, envelope: Envelope, row: BatchRow) -> None:
         """Replace batches by their copy. The journal may or may not still have the originals."""
+        log_id = copy_frame.log_id
         first = envelope.base_offset
         end = envelope.last_offset + 1
-        self.copied.add(log_id)
-        self._replaced.append((log_id, first, end - 1))
+        self.copied.setdefault(log_id, []).append(envelope.last_offset)
+        self._replaced.append((log_id, first, row))
 
         log_end = self.ends.get(log_id, 0)
         if end > log_end:
-            self._advance_end(log_id, log_end, envelope, position)
+            self._advance_end(log_id, log_end, envelope, copy_frame.position)
         _fill_gaps(self._gaps.get(log_id, []), first, end)
 
-        if envelope.count < end - first:
-            # The copy lacks some records, perhaps a key's last one, so the checkpoint's key index no longer counts.
-            self.indexed.pop(log_id, None)
+        if log_id in self._indexed:
+            self._indexed[log_id].add_copy(envelope, copy_frame.batch)
 
     def finish(self, headers: Sequence[Header]) -> None:
         """Write the tables that are complete only at the end: segments, producers, the catalog, and those they imply.
@@ -481,6 +499,10 @@ class Derivation:
         self._target.write(ledger.mark_all)
         # It is also unknown which records superseded those that compaction removed. Assume each log's last record.
         self._target.write(replacements.rebuild)
+
+    def index_keys(self, journal: Journal, report: Report) -> None:
+        """Complete the key index, after `finish`."""
+        self.work += key_recovery.derive(self._target, journal, self._indexed, report)
 
     def _apply_removals(self, transaction: lmdb.Transaction) -> Mapping[int, int]:
         """Validate the catalog, and correct the rows for the records that it removes. Return the log start offsets."""
@@ -512,8 +534,9 @@ class Derivation:
                 delete_batches(transaction, log_id, 0, start)
 
         # The row of a copy has only its own maximum timestamp so far, but needs that of the log up to there.
-        for log_id in self.copied:
-            index.raise_timestamps(transaction, log_id)
+        for log_id, last_offsets in self.copied.items():
+            for last_offset in sorted(last_offsets):
+                index.raise_timestamps(transaction, log_id, last_offset)
         return removed.starts
 
     def _delete_old_states(self, transaction: lmdb.Transaction, starts: Mapping[int, int], first: bytes) -> bytes:
@@ -569,6 +592,7 @@ class Derivation:
             catalog=self.ends.get(CATALOG_LOG, 0),
             segment_size=header.size,
             spare_size=0,
+            work=self.work,
         )
 
     def write(self, positions: Positions | None = None) -> None:
@@ -576,13 +600,10 @@ class Derivation:
 
         def write_rows(transaction: lmdb.Transaction) -> None:
             _put_all(transaction, self._rows)
-            # The row with the last offset is now that of the copy, so it stays.
-            for log_id, first, last in self._replaced:
-                delete_batches(transaction, log_id, first, last)
+            for log_id, base_offset, row in self._replaced:
+                _delete_replaced(transaction, log_id, base_offset, row)
             if positions is not None:
                 index.write_positions(transaction, positions)
-                # The index's count of batches restarts at 0, but the next recovery would replay these frames too.
-                checkpoint.set_covered(transaction, -self.frame_count)
 
         self._target.write(write_rows)
         self._rows.clear()
@@ -599,6 +620,13 @@ def _delete_changing_rows(transaction: lmdb.Transaction) -> None:
     for table in (*CATALOG_TABLES, *ledger.TABLES, index.SEGMENTS, index.LOCKS, index.MEMBERS, index.POSITIONS):
         for key, _ in list(index.rows(transaction, table)):
             transaction.delete(key)
+
+
+def _delete_replaced(transaction: lmdb.Transaction, log_id: int, base_offset: int, copy: BatchRow) -> None:
+    """Delete the rows that a copy replaces. The index may already have those of later copies, which split it."""
+    for row in list(index.batches(transaction, log_id, base_offset, copy.last_offset)):
+        if row.position < copy.position:
+            transaction.delete(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset))
 
 
 def delete_batches(transaction: lmdb.Transaction, log_id: int, first: int, end: int) -> None:
@@ -653,7 +681,7 @@ def sealed_end(superblock: Superblock) -> JournalEnd | None:
     return JournalEnd(superblock.tail, superblock.tail_chain)
 
 
-def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superblock:
+def rebuild(journal: Journal, target: Path, superblock: Superblock, progress: RebuildProgress) -> Superblock:
     """Build the index at `target` from the journal, and begin the next era. Return the superblock with that era.
 
     No other process has the store open. `target` is absent, or a checkpoint: then only the journal after it is read.
@@ -671,21 +699,22 @@ def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superbloc
     path = find_path(journal, superblock.era_segment, known_end)
 
     with contextlib.closing(Index(target, create=True)) as new_index:
+        new_index.before_write = progress.step
         derivation = Derivation(new_index)
         if is_replica:
             if known_end is None:
-                known_end = _published_end(journal, path, derivation.start)
+                known_end = _published_end(journal, path, derivation.start, progress.report)
             last_number = segment.number_of(known_end.position)
             path = SegmentPath([header for header in path.headers if header.number <= last_number], ())
 
         scan = JournalScan(journal, path, known_end, derivation.start)
-        for batch_frame in scan.frames():
+        for batch_frame in _reported_frames(scan, "reading the journal", progress.report):
             derivation.add(batch_frame)
         if scan.pending_start:
             raise CorruptRecordError(f"the journal has no commit that ends at {scan.pending_start.position:#x}")
 
         derivation.finish([header for header, _ in scan.entered])
-        key_index.derive(new_index, journal, derivation.indexed)
+        derivation.index_keys(journal, progress.report)
 
         # All checks have passed, so the journal may be changed from here on.
         last_header = path.headers[-1]
@@ -703,11 +732,21 @@ def rebuild(journal: Journal, target: Path, superblock: Superblock) -> Superbloc
     return superblock._replace(era=last_header.era, era_segment=era_segment)
 
 
-def _published_end(journal: Journal, path: SegmentPath, start: JournalEnd | None) -> JournalEnd:
+def _reported_frames(scan: JournalScan, phase: str, report: Report) -> Iterator[Frame]:
+    """Yield a scan's frames, and report its progress."""
+    total_bytes = scan.remaining_bytes()
+    read_bytes = 0
+    for batch_frame in scan.frames():
+        read_bytes += batch_frame.end - batch_frame.position
+        report(phase, read_bytes, total_bytes)
+        yield batch_frame
+
+
+def _published_end(journal: Journal, path: SegmentPath, start: Positions | None, report: Report) -> JournalEnd:
     """Return the end of the last commit that a later frame of a replica proves to be published."""
     # The scan runs only for `durable` and `end`. A leader's durable position is also its published one.
     scan = JournalScan(journal, path, None, start)
-    for _ in scan.frames():
+    for _ in _reported_frames(scan, "finding the end of the journal", report):
         pass
 
     # A store that was never written to has no frames, so `scan.durable` is 0.

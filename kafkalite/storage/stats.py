@@ -10,6 +10,9 @@ of its batch, later ones only the new rows. Headers are needed because an offset
 markers, aborted transactions, compaction and repairs leave gaps. When retention moves a log's start, only the rows up
 to the next of its subtotals are read again. Each snapshot lasts a few milliseconds, so a watcher does not let the index
 grow.
+
+The batches of a topic with a key index are so small that their headers fill the whole journal. But such a topic has no
+transactions, so only the headers of the cleaner's copies and of a repair's empty batches are read.
 """
 
 from bisect import bisect_left
@@ -24,8 +27,8 @@ import msgpack
 from kafkalite import interrupts
 from kafkalite.common.topic_state import MAX_LISTED_PARTITIONS, log_ids_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedError
-from kafkalite.formats.records import batch, control
-from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, TRANSACTIONAL, parse
+from kafkalite.formats.records import batch, control, native
+from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, NO_PRODUCER, TRANSACTIONAL, parse
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.storage import batch_reads
 from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
@@ -43,6 +46,7 @@ SNAPSHOT_SECONDS: Final = 0.003
 """After this time, counting continues in a new snapshot."""
 ROWS_PER_CHUNK: Final = 1000
 ROWS_PER_SUBTOTAL: Final = 100
+EMPTY_BATCH_BYTES: Final = native.encode([], base_timestamp=0, last_offset_delta=0).size
 
 
 def collect_stats(engine: Engine) -> Stats:
@@ -208,7 +212,9 @@ class PartitionWatch:
                 rows = list(islice(snapshot.batches(log_id, tally.end), ROWS_PER_CHUNK))
                 published_rows = list(filter(snapshot.is_published, rows))
                 if published_rows:
-                    tallies[log_id] = _add_batches(engine.journal, log_id, tally, published_rows)
+                    # Looking up the topic pays only for a long log.
+                    has_index = len(rows) == ROWS_PER_CHUNK and _has_key_index(snapshot, log_id)
+                    tallies[log_id] = _add_batches(engine.journal, log_id, tally, published_rows, has_index=has_index)
                 if len(published_rows) < ROWS_PER_CHUNK:
                     pending_logs.pop()
 
@@ -230,6 +236,11 @@ def _logs_of(snapshot: Snapshot, names: Sequence[str]) -> Mapping[str, Sequence[
             raise UnknownTopicError(f"there is no topic {name!r}: store.topics() lists the names")
         logs_by_topic[name] = topic.log_ids
     return logs_by_topic
+
+
+def _has_key_index(snapshot: Snapshot, log_id: int) -> bool:
+    topic = ledger.owner(snapshot.lmdb_transaction, log_id)
+    return topic is not None and bool(topic.settings["key_index"])
 
 
 def _apply_cleaning(transaction: lmdb.Transaction, journal: Journal, log_id: int, tally: _LogTally) -> _LogTally:
@@ -273,7 +284,9 @@ def _apply_marker(view: memoryview, producer_id: int, undecided: dict[int, int])
     return 0
 
 
-def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence[BatchRow]) -> _LogTally:
+def _add_batches(
+    journal: Journal, log_id: int, tally: _LogTally, rows: Sequence[BatchRow], *, has_index: bool = False
+) -> _LogTally:
     """Count a log's next batches. Raises `UnreadableBatchError`, unless the log is known to be damaged.
 
     A transaction's records stay in `undecided` until its marker, a control batch, commits or aborts them.
@@ -291,7 +304,11 @@ def _add_batches(journal: Journal, log_id: int, tally: _LogTally, rows: Sequence
     for row in rows:
         is_new = row.last_offset >= tally.appended_end
         try:
-            base_offset, attributes, producer_id, count = batch_reads.read_summary(journal, log_id, row)
+            if has_index and not row.is_copy and row.length > EMPTY_BATCH_BYTES:
+                summary = (end, 0, NO_PRODUCER, row.last_offset + 1 - end)
+            else:
+                summary = batch_reads.read_summary(journal, log_id, row)
+            base_offset, attributes, producer_id, count = summary
             if base_offset < end:
                 # The log starts within this batch.
                 count -= _records_before(journal, log_id, row, base_offset, count, end)

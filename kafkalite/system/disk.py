@@ -285,17 +285,23 @@ def _write_rest(fd: int, buffers: Sequence[bytes | memoryview], position: int, w
 
 def read(fd: int, size: int, position: int) -> bytes:
     """Read `size` bytes at `position`, or fewer at the end of the file."""
-    with translated("cannot read a file of the store"):
+    # This is `translated`, inlined because each lookup passes here.
+    try:
         parts = []
         while size > 0:
-            read_fault_point("read")
-            part = native.pread(fd, min(size, _MAX_READ_BYTES), position)
-            if not part:
-                break
+            if on_read_fault_point is not None:
+                read_fault_point("read")
+            part = native.pread(fd, min(_MAX_READ_BYTES, size), position)
             parts.append(part)
+            if len(part) in (0, size):
+                break
             size -= len(part)
             position += len(part)
-        return b"".join(parts)
+    except OSError:
+        interrupts.reraise()
+        with translated("cannot read a file of the store"):
+            raise
+    return b"".join(parts)
 
 
 def read_file(path: Path, size: int, position: int = 0) -> bytes:
@@ -308,6 +314,12 @@ def flush(fd: int) -> None:
     """Flush the file's data, and the metadata needed to read it, to disk. Raises `OSError` on failure."""
     fault_point("flush")
     native.flush(fd)
+
+
+def flush_with_times(fd: int) -> None:
+    """Like `flush`, and include the file's modification time."""
+    fault_point("flush")
+    os.fsync(fd)
 
 
 def flush_directory(path: Path, directory: int | None = None) -> None:

@@ -20,6 +20,7 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      240    16  the state of the index's tables of readers (`storage.index.reader_tables`)
      256     8  sealed: 1 until the first writer has unsealed the store, under WRITE (`storage.unsealing`)
      264     8  era due: 1 if unsealing includes a new era
+     272     8  rebuild steps: incremented while the first process rebuilds the index (`storage.rebuild_progress`)
      512   896  the process that last took each lock (128 each, by the lock's number): see `processes`. It is not
                 written atomically, and used only for messages
     1536    25  the signature of the first process's kernel and clock: see `machine`
@@ -67,6 +68,7 @@ _AT_RETIREMENTS: Final = 232
 _AT_TABLE_WORDS: Final = 240
 _AT_SEALED: Final = 256
 _AT_ERA_DUE: Final = 264
+_AT_REBUILD_STEPS: Final = 272
 _AT_HOLDERS: Final = 512
 _AT_MACHINE: Final = 1536
 _AT_EPOCHS: Final = 4096
@@ -126,6 +128,7 @@ class SharedPage:
         self.retirements = self._words(_AT_RETIREMENTS, 1)
         self.is_sealed = self._words(_AT_SEALED, 1)
         self.is_era_due = self._words(_AT_ERA_DUE, 1)
+        self.rebuild_steps = self._words(_AT_REBUILD_STEPS, 1)
         self.epochs = self._words(_AT_EPOCHS, GROUPS)
         self.table_words = self._words(_AT_TABLE_WORDS, 2)
         self.table_inodes = self._words(_AT_TABLE_INODES, MAX_TABLES)
@@ -243,6 +246,7 @@ class SharedPage:
             self.retirements,
             self.is_sealed,
             self.is_era_due,
+            self.rebuild_steps,
             self.epochs,
         )
         for view in views:
@@ -273,3 +277,8 @@ def read_leftover_page(directory: Path) -> bytes:
     # The extra byte reveals a file that is too long.
     contents = disk.read(file.fd, SIZE + 1, 0)
     return contents if len(contents) == SIZE else b""
+
+
+def read_rebuild_steps(directory: Path) -> bytes:
+    """Return the counter of a rebuild, for a process that has not opened the store; empty bytes without a page."""
+    return read_leftover_page(directory)[_AT_REBUILD_STEPS : _AT_REBUILD_STEPS + _WORD_BYTES]

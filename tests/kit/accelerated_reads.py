@@ -201,7 +201,7 @@ def compare_batches(seed: int, cases: int) -> int:
 def _look_up_in_c(framed: memoryview, offset: int, last_offset: int) -> tuple[list[Any], int, int, int] | None:
     """Call `read_key` for one record, in a fake journal that consists of one frame. None means that it declined."""
     position = 0
-    journal = SimpleNamespace(_changes=[0], _checked={position: (None, 0, framed, 0)}.get)
+    journal = SimpleNamespace(_lookup_files={}, read_isolated=lambda *_: bytes(framed))
     location = bytes((ctypes.c_int64 * 4)(offset, last_offset, position, len(framed) - BATCH_AT))
     return accelerator.c.read_key(
         Fetched,
@@ -417,7 +417,7 @@ def _failing_variants(arguments: tuple[Any, ...]) -> list[tuple[Any, ...]]:
     def replaced(is_target: Callable[[Any], bool], replacement: object) -> tuple[Any, ...]:
         return tuple(replacement if is_target(argument) else argument for argument in arguments)
 
-    broken = SimpleNamespace(_checked=fail, get=fail, cursor=fail)
+    broken = SimpleNamespace(_checked=fail, _lookup_files={}, read_isolated=fail, get=fail, cursor=fail)
     return [
         replaced(lambda argument: argument is compression.zstd_decompress_function, fail),
         replaced(lambda argument: isinstance(argument, Journal) or hasattr(argument, "cursor"), broken),

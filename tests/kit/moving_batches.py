@@ -3,7 +3,7 @@
 A real cleaner cannot commit during a snapshot of the same process, and would change the sizes that tests assert. So
 the index returns *former* positions instead, which are negative. A read there finds a missing segment, a hole or
 other bytes, in turn. After N such reads, the thread's lookups return real positions, until it has read one.
-The accelerator keeps the positions of a key's records to itself, so it gets such a segment at the real position.
+The accelerator keeps the positions of a key's records to itself, so it gets such bytes at the real position.
 """
 
 import contextlib
@@ -96,7 +96,7 @@ class MovingBatches:
     def _patch_reads(self, patch: pytest.MonkeyPatch, thread: _Thread) -> None:
         """Make the journal fail at former positions."""
         real_read = Journal.read
-        real_checked: Any = Journal._checked
+        real_read_isolated = Journal.read_isolated
 
         def read(journal: Journal, position: int, length: int) -> bytes:
             if position >= 0:
@@ -111,21 +111,17 @@ class MovingBatches:
                 return bytes(length)
             return b"x" * length
 
-        def map_for_key(journal: Journal, position: int) -> Any:
-            """Return the map of a segment, with wrong contents if the accelerator is reading a key."""
-            segment_map = real_checked(journal, position)
+        def read_isolated(journal: Journal, position: int, length: int) -> bytes:
             # C code has no frame, so the caller appears to be the function that called the accelerator.
-            if sys._getframe(1).f_code.co_name not in ("try_lookup", "_history_in_c"):
-                return segment_map
-            if thread.failures >= self._moves:
-                thread.failures = 0
-                return segment_map
+            is_accelerated = sys._getframe(1).f_code.co_name in ("try_lookup", "_history_in_c")
+            if position < 0 or (is_accelerated and thread.failures < self._moves):
+                return read(journal, -1, length)
+            thread.failures = 0
+            data = real_read_isolated(journal, position, length)
+            journal._lookup_files.clear()  # The accelerator would read an open segment by itself.
+            return data
 
-            length = min(len(segment_map.data), (position & BYTE_MASK) + 65536)
-            return segment_map._replace(data=read(journal, -1, length))
-
-        if accelerator.is_enabled:
-            patch.setattr(Journal, "_checked", map_for_key)
+        patch.setattr(Journal, "read_isolated", read_isolated)
         patch.setattr(Journal, "read", read)
 
     @pytest.hookimpl(wrapper=True)

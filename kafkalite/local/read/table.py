@@ -203,8 +203,9 @@ def _read(engine: Engine, source: Source, page: KeyPage, batches: Sequence[tuple
             next_start = min(next_start, offsets[0])
             break
         try:
+            view = batch_reads.read(engine.journal, log_id, row, is_isolated=True)
             # This decodes the whole batch, and charges it to the budget that is checked above.
-            envelope, records = batch.records_at(batch_reads.read(engine.journal, log_id, row), offsets)
+            envelope, records = batch.records_at(view, offsets)
         except CorruptRecordError as error:
             if parts:
                 next_start = offsets[0]

@@ -5,7 +5,7 @@ The ledger is the cleaner's own tables in the index. For each log that it marks 
     1  deletes the rows of removed batches; if the log's topic was deleted, all its rows
     2  counts the new batches
     3  sweeps the key index for stale rows, once the log has changed by half as many records as it has keys
-    4  records when retention, compaction or merging will have work, and removes the mark
+    4  records when retention, compaction, merging or splitting will have work, and removes the mark
 
 Before that, it lowers the maximum timestamps that came from removed records (`timestamps`).
 
@@ -24,7 +24,7 @@ import lmdb
 
 from kafkalite.common.topic_state import TopicState
 from kafkalite.storage.catalog import FIRST_USER_LOG
-from kafkalite.storage.cleaner import compaction, merging, retention, timestamps
+from kafkalite.storage.cleaner import compaction, merging, retention, splitting, timestamps
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.ledger import key_of
@@ -172,7 +172,7 @@ class _UpdatePass:
         start, _ = index.log_bounds(transaction, log_id)
         if not self._delete_batches(log_id, start):
             return False
-        if not self._count_new_batches(log_id):
+        if not self._count_new_batches(log_id, topic):
             return False
 
         is_building = False
@@ -193,7 +193,7 @@ class _UpdatePass:
         return True
 
     def _due_ms(self, log_id: int, topic: TopicState | None) -> int:
-        """Return when retention, compaction or merging next has work in a log, from 0 to `ledger.NEVER`."""
+        """Return when the cleaner next has work in a log, from 0 to `ledger.NEVER`."""
         if topic is None:
             return ledger.NEVER
 
@@ -202,13 +202,15 @@ class _UpdatePass:
             due_ms = min(due_ms, compaction.due_ms(self._engine, self._transaction, log_id, topic.settings))
         elif merging.is_due(self._transaction, log_id, topic):
             due_ms = 0
+        if splitting.is_due(self._transaction, log_id, topic):
+            due_ms = 0
         return min(max(0, due_ms), ledger.NEVER)
 
     def _has_uncounted_batches(self, log_id: int) -> bool:
         counted_end = ledger.totals(self._transaction, log_id).end
         return index.batch_at(self._transaction, log_id, counted_end) is not None
 
-    def _count_new_batches(self, log_id: int) -> bool:
+    def _count_new_batches(self, log_id: int, topic: TopicState | None) -> bool:
         """Add a log's new published batches to the ledger; return whether all of them are counted."""
         transaction = self._transaction
         totals = ledger.totals(transaction, log_id)
@@ -221,10 +223,13 @@ class _UpdatePass:
             # Bytes that are not compacted yet ("dirty") make compaction due, and small batches make merging due.
             clean_end = index.cleaned(transaction, log_id).end if log_id >= FIRST_USER_LOG else 0
             dirty_bytes = totals.dirty + sum(row.length for row in rows if row.last_offset >= clean_end)
-            small_count = totals.small + sum(1 for row in rows if row.length < merging.SMALL_BYTES)
+            base_offsets = [totals.end, *(row.last_offset + 1 for row in rows[:-1])]
+            batches = list(zip(base_offsets, rows, strict=True))
+            small_count = totals.small + merging.count_small(topic, batches)
             # The end is raised first, because `ledger.count` ignores the batches after it.
             ledger.set_totals(transaction, log_id, end=rows[-1].last_offset + 1, dirty=dirty_bytes, small=small_count)
             ledger.count(transaction, log_id, rows)
+            ledger.record_large(transaction, log_id, batches)
         return is_done
 
     def _sweep_keys(self, log_id: int, start: int) -> bool:

@@ -13,7 +13,8 @@ A cleaning has five phases. It can be stopped after any write; the next cleaning
                    (`producer_expiration`)
 
 Small batches are merged after a cleaning in the cleaner's own thread, a second at a time, and before phase 4 of one
-that the user asks for (`merging`). In a full store they are merged after phase 4, a segment at a time.
+that the user asks for (`merging`). In a full store they are merged after phase 4, a segment at a time. At the same
+times, the large batches of topics with a key index are split, unless the store is full (`splitting`).
 
 A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a *sweep*
 reads a whole table: all groups, offsets, producers or transactional ids. A large table is swept `SWEEPS` times in its
@@ -72,7 +73,7 @@ from kafkalite.reports import CompactReport
 from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG, NO_EPOCH
-from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge
+from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge, splitting
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
 from kafkalite.storage.cleaner.segment_space import end_drained_segment, free_segments, merge_segments, squeeze_segments
@@ -231,27 +232,34 @@ class Cleaner:
             self._thread.after(MERGE_PAUSE, self._continue_merging)
 
     def _merge_due_logs(self, engine: Engine) -> bool:
-        """Merge for about `MERGE_SECONDS`, and return whether there is more. If not, free the space."""
+        """Merge and split for about `MERGE_SECONDS`, and return whether there is more. If not, free the space."""
         logs_to_merge: list[tuple[TopicState, int]] = []
+        logs_to_split: list[tuple[TopicState, int]] = []
         for topic, due_logs in _due_logs(engine):
-            log_ids = due_logs.values()
-            logs_to_merge += [(topic, log_id) for log_id in log_ids if engine.read_index(merging.is_due, log_id, topic)]
-        if not logs_to_merge:
+            for log_id in due_logs.values():
+                if engine.read_index(merging.is_due, log_id, topic):
+                    logs_to_merge.append((topic, log_id))
+                if engine.read_index(splitting.is_due, log_id, topic):
+                    logs_to_split.append((topic, log_id))
+        if not logs_to_merge and not logs_to_split:
             return False
 
         deadline = clock.Deadline(MERGE_SECONDS)
-        has_more = False
+
+        def should_stop() -> bool:
+            return self._is_closing or deadline.passed()
+
         with self.locked(engine, 0):
             for topic, log_id in logs_to_merge:
-                _, has_more = merging.merge(
-                    engine, log_id, topic, should_stop=lambda: self._is_closing or deadline.passed()
-                )
+                _, has_more = merging.merge(engine, log_id, topic, should_stop=should_stop)
                 if has_more:
-                    break
-            if not has_more:
-                self._free(engine)
-        engine.checkpoint_later()
-        return has_more
+                    return True
+            for topic, log_id in logs_to_split:
+                has_more = splitting.split(engine, log_id, topic, should_stop)
+                if has_more:
+                    return True
+            self._free(engine)
+        return False
 
     def clean_for_space(self) -> None:
         """Clean early, because the journal needs another segment."""
@@ -493,8 +501,8 @@ class Cleaner:
         if engine.positions().tail != last_cleaned_tail:  # Cleaning an idle store writes nothing.
             with contextlib.suppress(StoreFullError):  # Without the row, the next cleaning merely comes early.
                 engine.write_index(self._save_last_cleaning)
-        if report.merged or follows_purge:
-            # Recovery would have to replay the merges. A purge has probably freed the checkpoint's last segment.
+        if report.freed_bytes or follows_purge:
+            # The checkpoint may have been removed to make room, or be much larger than the index is now.
             engine.checkpoint_later(renews=follows_purge)
         return report
 
@@ -614,7 +622,8 @@ class Cleaner:
     def _remove_records(self, engine: Engine, force: bool, progress: Progress, *, merges: bool) -> CompactReport:
         """Apply retention, expire groups and transactional ids, and compact. All of that appends to the journal.
 
-        With `force`, logs that are not due are compacted too. If `merges` is also set, the other logs are merged.
+        With `force`, logs that are not due are compacted too. If `merges` is also set, the other logs are merged,
+        and large batches are split.
         """
         changed_logs.update(engine)
         problems: list[str] = []
@@ -643,6 +652,8 @@ class Cleaner:
                 else:
                     batch_count, _ = merging.merge(engine, log_id, topic, force=True)
                     merged_count += batch_count
+                if merges:
+                    splitting.split(engine, log_id, topic)
         progress(len(partitions), len(partitions))
 
         return CompactReport(
@@ -746,10 +757,11 @@ def _all_topics(engine: Engine) -> list[TopicState]:
 
 
 def _rewritable_partitions(topics: Iterable[TopicState], *, merges: bool) -> list[tuple[TopicState, int, int]]:
-    """Return (topic, partition, log id) for all compacted partitions; with `merges`, also for those that are merged."""
+    """Return (topic, partition, log id) for all compacted partitions; with `merges`, also for those to resize."""
     partitions = []
     for topic in topics:
-        if topic.is_compacted or (merges and merging.max_bytes(topic)):
+        may_resize = merging.max_bytes(topic) or topic.settings["key_index"]
+        if topic.is_compacted or (merges and may_resize):
             partitions += [(topic, partition, log_id) for partition, log_id in enumerate(topic.log_ids)]
     return partitions
 

@@ -62,6 +62,7 @@ from kafkalite.formats.records.envelope import (
 from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns
+from kafkalite.formats.records.split import LOOKUP_BATCH_BYTES
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.timestamps import of_records
 from kafkalite.storage.commit import Copy, Relocation, SplittableRelocation
@@ -470,6 +471,8 @@ def compacted(
     log_id: int, retained_batches: Iterable[RetainedBatch], max_bytes: int = COPY_BYTES, *, has_index: bool = False
 ) -> Iterator[Copy]:
     """Yield copies for what is left of a log's batches, except for unchanged ones."""
+    if has_index:
+        max_bytes = min(max_bytes, LOOKUP_BATCH_BYTES)  # A lookup by key reads a whole batch for one record.
     merge = Merge(log_id, max_bytes, has_index)
     for retained_batch in retained_batches:
         if not merge.accepts(retained_batch):

@@ -5,16 +5,18 @@ if those have not changed, and a copy updates the rows that exist. The lock INDE
 new rows as those of a topic without a key index.
 """
 
+import contextlib
 from collections.abc import Callable
 from itertools import islice, product
 
 import lmdb
 
 from kafkalite.common.topic_state import TopicState
+from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index, ledger
-from kafkalite.storage.index.key_index import TABLES, KeyIndexBuilder
+from kafkalite.storage.index import checkpoint, index, ledger
+from kafkalite.storage.index.key_index import TABLES, KeyIndexBuilder, count_offsets
 from kafkalite.system.locks import INDEXING, TaskLock
 
 
@@ -43,6 +45,13 @@ def build(
         while builder.index_chunk(engine.index, engine.write_index):
             pass
         switch_on(builder.finish)
+
+    # Recovery from an earlier checkpoint would have to build these rows again. The topic has its key index now, so a
+    # full or busy store must not fail the call.
+    with contextlib.suppress(StoreFullError, StoreBusyError):
+        record_count = engine.read_index(count_offsets, topic.log_ids)
+        engine.write_index(checkpoint.add_work, record_count)
+    engine.checkpoint_later()
 
 
 def _delete_rows(engine: Engine, prefix: bytes) -> None:

@@ -33,10 +33,17 @@ from kafkalite.formats.records import compression, native
 from kafkalite.formats.records.envelope import CODEC_BITS, DELETE_HORIZON, HEADER_SIZE, MAGIC_NATIVE, parse
 from kafkalite.noop import never
 from kafkalite.storage.cleaner import published, retention
-from kafkalite.storage.cleaner.compaction import Merge, RetainedBatch, size_of
+from kafkalite.storage.cleaner.compaction import (
+    LOOKUP_BYTES,
+    LOOKUP_RECORDS,
+    MIN_LOOKUP_RECORDS,
+    Merge,
+    RetainedBatch,
+    size_of,
+)
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import checkpoint, index, ledger
+from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import clock
 
@@ -79,6 +86,23 @@ def max_bytes(topic: TopicState) -> int:
     return size
 
 
+def count_small(topic: TopicState | None, batches: Iterable[tuple[int, BatchRow]]) -> int:
+    """Return how many batches, each given with its base offset, are small enough to be merged."""
+    has_index = topic is not None and topic.settings["key_index"]
+    return sum(1 for base_offset, row in batches if _is_small(row.last_offset + 1 - base_offset, row.length, has_index))
+
+
+def _is_small(record_count: int, size: int, has_index: bool) -> bool:
+    if size >= SMALL_BYTES:
+        return False
+    if not has_index:
+        return True
+
+    # A copy for lookups could take no other batch beside the parts in which a commit stores a large one.
+    fills_copy = record_count >= MIN_LOOKUP_RECORDS and size >= LOOKUP_BYTES
+    return record_count < LOOKUP_RECORDS and not fills_copy
+
+
 def is_due(transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> bool:
     """Return whether a log has enough new small batches, and keeps them long enough to make merging worthwhile."""
     retention_ms, _ = retention.limits(topic)
@@ -108,7 +132,7 @@ def merge(
             oldest_ms = clock.now_ms() - retention_ms + MIN_LIFETIME_MS
     rows = takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, totals.merged))
     paced_rows = _pausing_for_commits(engine, rows)
-    candidates = ((row, _read_if_mergeable(engine, log_id, row, remembered, oldest_ms)) for row in paced_rows)
+    candidates = ((row, _read_if_mergeable(engine, topic, log_id, row, remembered, oldest_ms)) for row in paced_rows)
 
     merged_end = totals.merged
     replaced_count = 0
@@ -132,8 +156,6 @@ def merge(
         ledger.set_totals(transaction, log_id, merged=merged_end, small=small_count)
         # Marking the log as changed makes the cleaner compute again when it is due.
         index.put_rows(transaction, ledger.mark(transaction, log_id))
-        # Recovery replays all merges since the last checkpoint of the index, so they make the next one due sooner.
-        checkpoint.add_replaced(transaction, replaced_count)
 
     if merged_end > totals.merged or totals.small:
         engine.write_index(save_progress)
@@ -150,7 +172,7 @@ def copies_of(engine: Engine, batches: Iterable[tuple[int, BatchRow]]) -> Iterat
             continue
 
         rows = sorted((row for _, row in log_batches), key=attrgetter("last_offset"))
-        candidates = ((row, _read_if_mergeable(engine, log_id, row, remembered, oldest_ms=0)) for row in rows)
+        candidates = ((row, _read_if_mergeable(engine, topic, log_id, row, remembered, oldest_ms=0)) for row in rows)
         for copies, _ in _plan_commits(candidates, log_id, topic, is_final=True):
             yield from copies
 
@@ -166,7 +188,7 @@ def _pausing_for_commits(engine: Engine, rows: Iterator[BatchRow]) -> Iterator[B
 
 
 def _read_if_mergeable(
-    engine: Engine, log_id: int, row: BatchRow, remembered: Collection[int], oldest_ms: int
+    engine: Engine, topic: TopicState, log_id: int, row: BatchRow, remembered: Collection[int], oldest_ms: int
 ) -> RetainedBatch | None:
     """Return a batch with its records, or None if it must stay as it is.
 
@@ -184,6 +206,8 @@ def _read_if_mergeable(
         is_plain = envelope.magic == MAGIC_NATIVE and (envelope.attributes & ~CODEC_BITS) == plain_attributes
         is_already_merged = row.is_copy and envelope.codec and envelope.count > 1
         if not is_plain or is_already_merged or envelope.base_offset in remembered:
+            return None
+        if not _is_small(envelope.count, row.length, topic.settings["key_index"]):
             return None
         columns = native.checked(envelope, native.decode(envelope, view[HEADER_SIZE:]))
     except CorruptRecordError:

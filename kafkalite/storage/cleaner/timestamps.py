@@ -72,14 +72,6 @@ def _max_in_movable_batch(engine: Engine, log_id: int, row: BatchRow, start: int
         return row.max_timestamp
 
 
-def _running_max_before(transaction: lmdb.Transaction, log_id: int, offset: int, start: int) -> int:
-    """Return the running maximum of the batches that end before an offset, but not before the log's start."""
-    row = next(index.batches_backward(transaction, log_id, offset), None)
-    if row is None or row.last_offset < start:
-        return NO_TIMESTAMP
-    return row.max_timestamp
-
-
 def max_timestamp(engine: Engine, log_id: int, end: int = index.OFFSET_MAX) -> tuple[int, int | None]:
     """Return the greatest timestamp before offset `end`, and an offset in the first batch whose row exceeds it.
 
@@ -89,7 +81,7 @@ def max_timestamp(engine: Engine, log_id: int, end: int = index.OFFSET_MAX) -> t
         start, _ = index.log_bounds(transaction, log_id)
         log_end, _ = index.log_end(transaction, log_id)
         end = min(end, log_end)
-        upper_bound = _running_max_before(transaction, log_id, end, start)
+        upper_bound = index.running_max_before(transaction, log_id, end, start)
         last_row = next(index.batches_backward(transaction, log_id, end), None)
     if last_row is None or upper_bound == NO_TIMESTAMP:
         return upper_bound, None
@@ -141,7 +133,7 @@ def _lower_chunk(
     ended before the previous chunk. Otherwise a writer could stay ahead forever.
     """
     start, _ = index.log_bounds(transaction, log_id)
-    running_max = _running_max_before(transaction, log_id, offset, start)
+    running_max = index.running_max_before(transaction, log_id, offset, start)
     appended_count = sum(1 for _ in index.batches(transaction, log_id, previous_end))
     max_rows = ROWS_PER_CHUNK + appended_count
     rows = list(islice(index.batches(transaction, log_id, max(offset, start)), max_rows))
@@ -170,6 +162,6 @@ def is_valid(transaction: lmdb.Transaction, journal: Journal, log_id: int, offse
 
     row = rows[0]
     next_row = rows[-1]  # At the end of the log, this is the row itself.
-    previous_max = _running_max_before(transaction, log_id, offset, start)
+    previous_max = index.running_max_before(transaction, log_id, offset, start)
     own_max = _max_in_batch(journal, log_id, row, start)
     return max(previous_max, own_max) <= row.max_timestamp <= next_row.max_timestamp

@@ -5,8 +5,10 @@ A checkpoint is an LMDB file, copied by LMDB as of one moment, followed by (big-
     size  field
        8  magic    b"klcheckp"
        4  schema   version of the index's tables
-       4  zero
-       8  tail     position at which the journal ended at that moment
+       4  era      the journal's era at that moment
+       8  tail     position at which the journal ended then
+       8  work     `Positions.work` then
+       8  origin   XXH3 of the store's id and of its file's inode, as the superblock has them
        8  digest   XXH3 of the LMDB file, one MiB at a time: each part's digest is the seed of the next one
 
 It is written in `run/`, which is emptied by the next exclusive open. It is renamed once it is on disk, along with the
@@ -14,9 +16,16 @@ journal up to its tail. Recovery does not need it: if it is missing, damaged or 
 reads the whole journal.
 
 Recovery locates the checkpoint's last commit in the journal, by position and chain, and derives the rest from the
-frames after it. The cleaner never updates a checkpoint, because those frames record what it did. A rebuild because the
-index was deleted, or is not the sealed one, removes the checkpoint: that index may already have been wrong when it was
-copied.
+frames after it. The cleaner neither updates a checkpoint nor keeps anything for it, because those frames record what
+it did. If it has freed the segment with that commit, origin and era prove instead that the checkpoint belongs to this
+journal: a copy of a store has another inode, and a restored one begins another era.
+
+A rebuild because the index was deleted, or is not the sealed one, removes the checkpoint: that index may already have
+been wrong when it was copied.
+
+Checkpoints are spaced by the *work* that recovery would have, which every commit adds to `Positions.work`. Its unit is
+the time to put one record into a key index, 4 to 10 µs. The larger the index, the more work may accumulate, because
+otherwise the checkpoints of a growing store would cost ever more for each record.
 
 The copy does not hold `Index.reading`, which would block this process's flushes. Closing the index and resizing its map
 must not happen during an open transaction, so they also acquire `Index.copying`, after `reading`.
@@ -28,90 +37,83 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 import lmdb
-import msgpack
 
 from kafkalite import interrupts
 from kafkalite.config import MIB
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.storage.index import index, ledger
-from kafkalite.storage.index.index import Index
-from kafkalite.storage.journal import segment
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import Index, Positions
+from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import Place
+from kafkalite.storage.journal.superblock import Superblock
+from kafkalite.storage.rebuild_progress import Report
 from kafkalite.system import disk
 from kafkalite.system.locks import CHECKPOINT, TaskLock
 
 MIN_GROWTH: Final = 64 * MIB
 """A checkpoint is taken when the segments since the last one have this many bytes, and at least as many as the index.
 """
-MIN_BATCHES: Final = 32_768
-BATCH_BYTES: Final = 4096
-"""A checkpoint is also taken after `MIN_BATCHES` batches, unless the index has more than `BATCH_BYTES` for each of
-them. Replaying a batch takes about as long as copying and restoring that many bytes.
-"""
-CHECK_BATCHES: Final = MIN_BATCHES // 4
-"""Appended batches between two calls of `is_due`."""
-REPLACED_PER_BATCH: Final = 8
-"""Replaying a cleaner's copy that replaces this many batches costs as much as replaying one batch."""
-COVERED: Final = ledger.MEMOS + b"checkpoint"
-"""The key of the row with the value of `Positions.batches` from which recovery would have to replay."""
+BATCH_WORK: Final = 8
+"""The work of replaying a batch or a copy, apart from its keys."""
+DROPPED_RECORD_WORK: Final = 4
+"""The work of removing a record from a key index."""
+MIN_WORK: Final = 1 << 18
+INDEX_BYTES_PER_WORK: Final = 200
+"""A checkpoint is also taken after `MIN_WORK`, or after one unit for this many bytes of the index, if that is more."""
+CHECK_WORK: Final = MIN_WORK // 4
+"""The work between two calls of `is_due`."""
 MAGIC: Final = b"klcheckp"
-_TRAILER: Final = Struct(">8sI4xQQ")
+_TRAILER: Final = Struct(">8sIIQQQQ")
 _CHUNK_BYTES: Final = MIB
 
 
 class _Trailer(NamedTuple):
     size: int
     """The size of the LMDB file that precedes the trailer."""
+    era: int
     tail: int
+    work: int
+    origin: int
     digest: int
 
 
-def is_due(environment: Index, place: Place) -> bool:
-    """Return whether the journal has grown enough since the last checkpoint to take a new one."""
-    checkpoint_tail = _last_tail(place)
-    checkpoint_segment = segment.number_of(checkpoint_tail)
-    segment_key = index.SEGMENT_KEY.pack(index.SEGMENT, checkpoint_segment)
-    next_segment_key = index.SEGMENT_KEY.pack(index.SEGMENT, checkpoint_segment + 1)
+_NO_TRAILER: Final = _Trailer(size=0, era=0, tail=0, work=0, origin=0, digest=0)
+"""Stands for a missing or unusable checkpoint, without which recovery starts at the beginning of the journal."""
 
+
+def is_due(environment: Index, place: Place) -> bool:
+    """Return whether recovery from the last checkpoint would take long enough to justify a new one."""
+    trailer = _last_trailer(place)
+    next_segment_key = index.SEGMENT_KEY.pack(index.SEGMENT, segment.number_of(trailer.tail) + 1)
     with environment.reading, environment.snapshot() as transaction:
         later_segments = index.rows(transaction, index.SEGMENTS, next_segment_key)
         growth = sum(index.segment_size(value) for _, value in later_segments)
-        is_segment_freed = checkpoint_tail > 0 and index.get(transaction, segment_key) is None
         positions = index.read_positions(transaction)
-        index_bytes = environment.map.used_bytes()
-        batches_to_replay = positions.batches - _covered_batches(transaction)
+        index_bytes = index.live_bytes(transaction)
 
-    if batches_to_replay >= max(MIN_BATCHES, index_bytes // BATCH_BYTES):
-        return True
-
-    # If the cleaner has freed the segment in which the checkpoint ends, `MIN_GROWTH` does not apply. Freed segments
-    # have no rows, so the bytes written since then are estimated from the segments' numbers.
-    written_bytes = (segment.number_of(positions.tail) - checkpoint_segment) * positions.segment_size
-    if is_segment_freed and written_bytes >= index_bytes:
+    if trailer.size and trailer.era != positions.era:
+        return True  # This one becomes useless when the cleaner frees the segment in which it ends.
+    if trailer.size > 2 * index_bytes + _CHUNK_BYTES:
+        return True  # Most of its rows were deleted, so a new one frees disk space.
+    if positions.work - trailer.work >= max(MIN_WORK, index_bytes // INDEX_BYTES_PER_WORK):
         return True
     return growth >= max(MIN_GROWTH, index_bytes)
 
 
-def next_check(batches: int) -> int:
-    """Return the value of `Positions.batches` at which to call `is_due` again."""
-    return (batches // CHECK_BATCHES + 1) * CHECK_BATCHES
+def needs_check(work_before: int, work: int) -> bool:
+    """Return whether to call `is_due` after a commit that has raised `Positions.work` like this."""
+    return work // CHECK_WORK != work_before // CHECK_WORK
 
 
-def _covered_batches(transaction: lmdb.Transaction) -> int:
-    return ledger.memo(transaction, COVERED) or 0
+def work_of_copy(replaced_batches: int, dropped_records: int) -> int:
+    """Return the work of replaying a copy, which replaces batches and drops records from a key index."""
+    return BATCH_WORK + replaced_batches + DROPPED_RECORD_WORK * dropped_records
 
 
-def set_covered(transaction: lmdb.Transaction, batches: int) -> None:
-    """Record that recovery would replay the batches from this count on."""
-    transaction.put(COVERED, msgpack.packb(batches))
-
-
-def add_replaced(transaction: lmdb.Transaction, count: int) -> None:
-    """Record that recovery would have to replace this many more batches by copies.
-
-    That work counts as additional batches to replay, so the next checkpoint is due sooner.
-    """
-    set_covered(transaction, _covered_batches(transaction) - count // REPLACED_PER_BATCH)
+def add_work(transaction: lmdb.Transaction, work: int) -> None:
+    """Record work that no commit has counted."""
+    positions = index.read_positions(transaction)
+    index.write_positions(transaction, positions._replace(work=positions.work + work))
 
 
 def take(
@@ -119,8 +121,8 @@ def take(
     place: Place,
     flush: Callable[[int], object],
     room: Callable[[], AbstractContextManager[None]] = nullcontext,
-) -> int:
-    """Take a checkpoint, while others append. Return the argument for `set_covered`.
+) -> None:
+    """Take a checkpoint, while others append.
 
     `flush(position)` returns when the journal is on disk up to that position. `room` claims the disk space.
     Raises `StoreBusyError` if another process is taking one, and `FileNotFoundError` after a concurrent `remove`.
@@ -134,7 +136,7 @@ def take(
             with room():
                 positions = environment.copy(fd, unfinished)
                 flush(positions.tail)  # A checkpoint must not refer to frames that a power failure could lose.
-                _append_trailer(fd, positions.tail)
+                _append_trailer(fd, place, positions)
                 disk.flush(fd)
                 disk.rename(unfinished, place.checkpoint)
             disk.flush_directory(place.directory)
@@ -143,15 +145,22 @@ def take(
             raise
         finally:
             disk.close(fd)
-    return positions.batches
 
 
-def _append_trailer(fd: int, tail: int) -> None:
+def _append_trailer(fd: int, place: Place, positions: Positions) -> None:
+    with disk.opened(place.file, write=False) as store_fd:
+        origin = _origin(superblock.read_existing(store_fd, str(place.path)))
+
     size = disk.file_size(fd)
     digest = 0
     for start in range(0, size, _CHUNK_BYTES):
         digest = hash64(disk.read(fd, _CHUNK_BYTES, start), digest)
-    disk.write(fd, [_TRAILER.pack(MAGIC, index.SCHEMA, tail, digest)], size, _TRAILER.size)
+    trailer = _TRAILER.pack(MAGIC, index.SCHEMA, positions.era, positions.tail, positions.work, origin, digest)
+    disk.write(fd, [trailer], size, _TRAILER.size)
+
+
+def _origin(block: Superblock) -> int:
+    return hash64(block.store_id + block.journal_inode.to_bytes(8))
 
 
 def remove(place: Place) -> None:
@@ -165,55 +174,39 @@ def remove(place: Place) -> None:
         disk.unlink(place.checkpoint)
 
 
-def restore(place: Place) -> bool:
-    """Copy the checkpoint to the new index, which must not exist; return False if there is no valid checkpoint."""
-    try:
-        source = disk.open_file(place.checkpoint, write=False)
-    except FileNotFoundError:
-        interrupts.reraise()
+def restore(place: Place, block: Superblock, report: Report) -> bool:
+    """Copy the checkpoint to the new index, which must not exist. Return False if this store has no valid one."""
+    trailer = _last_trailer(place)
+    if not trailer.size or trailer.origin != _origin(block):
         return False
 
-    try:
-        trailer = _read_trailer(source)
-        if trailer is None:
-            return False
-        digest = _copy_to_new_index(source, place, trailer)
-        return digest == trailer.digest
-    finally:
-        disk.close(source)
-
-
-def _copy_to_new_index(source: int, place: Place, trailer: _Trailer) -> int:
-    """Copy a checkpoint's LMDB file from the descriptor `source`; return the digest of the copied bytes."""
     digest = 0
-    with disk.opened(place.new_index, write=True, create=True) as target:
+    with (
+        disk.opened(place.checkpoint, write=False) as source,
+        disk.opened(place.new_index, write=True, create=True) as target,
+    ):
         for start in range(0, trailer.size, _CHUNK_BYTES):
+            report("restoring the checkpoint", start, trailer.size)
             data = disk.read(source, min(_CHUNK_BYTES, trailer.size - start), start)
             digest = hash64(data, digest)
             with disk.translated(f"cannot write {place.new_index}"):
                 disk.write(target, [data], start, len(data))
-    return digest
+    return digest == trailer.digest
 
 
-def _last_tail(place: Place) -> int:
-    """Return the end of the journal at the last checkpoint; 0 if there is none."""
+def _last_trailer(place: Place) -> _Trailer:
+    """Return the fields after the checkpoint's LMDB file, or `_NO_TRAILER` if they are missing or of another schema."""
     try:
         with disk.opened(place.checkpoint, write=False) as fd:
-            trailer = _read_trailer(fd)
+            size = disk.file_size(fd) - _TRAILER.size
+            data = disk.read(fd, _TRAILER.size, max(size, 0))
     except FileNotFoundError:
         interrupts.reraise()
-        return 0
-    return trailer.tail if trailer else 0
+        return _NO_TRAILER
+    if size <= 0 or len(data) < _TRAILER.size:
+        return _NO_TRAILER
 
-
-def _read_trailer(fd: int) -> _Trailer | None:
-    """Return the fields after the LMDB file; None if they are missing or of another schema."""
-    size = disk.file_size(fd) - _TRAILER.size
-    data = disk.read(fd, _TRAILER.size, max(size, 0))
-    if size <= 0 or not data.startswith(MAGIC):
-        return None
-
-    _, schema, tail, digest = _TRAILER.unpack(data)
-    if schema != index.SCHEMA:
-        return None
-    return _Trailer(size, tail, digest)
+    magic, schema, *fields = _TRAILER.unpack(data)
+    if magic != MAGIC or schema != index.SCHEMA:
+        return _NO_TRAILER
+    return _Trailer(size, *fields)

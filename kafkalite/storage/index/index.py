@@ -69,7 +69,14 @@ import msgpack
 
 from kafkalite import accelerator, interrupts
 from kafkalite.config import MIB
-from kafkalite.errors import ClosedError, StoreBusyError, StoreFailedError, StoreFullError, StoreGoneError
+from kafkalite.errors import (
+    ClosedError,
+    KafkaliteError,
+    StoreBusyError,
+    StoreFailedError,
+    StoreFullError,
+    StoreGoneError,
+)
 from kafkalite.log import log
 from kafkalite.noop import do_nothing, never
 from kafkalite.storage.index import index_map
@@ -81,7 +88,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 16
+SCHEMA: Final = 17
 """The version of the tables, and of all else that running processes share, such as the shared page and member files.
 
 Releases with the same number can have a store open together. tests/project/test_shared_layouts.py checks the layouts.
@@ -100,6 +107,7 @@ WRITER_SECONDS: Final = 1.0
 """How long a copy waits for a writer of its process, before it does without a larger map."""
 WATCH_SECONDS: Final = 0.2
 """The time between two heartbeats, if containers share the store."""
+PREFETCH_BYTES: Final = MIB // 4
 MIN_FREE_TO_WRITE: Final = MIB
 MIN_FREE_TO_COPY: Final = 16 * MIB
 """With less free space than these, a failure to write or to copy the index is attributed to a full disk."""
@@ -139,7 +147,7 @@ PRODUCER_HEAD: Final = Struct(">hQq??")
 PRODUCER_BATCH: Final = Struct(">iiQ")
 SEGMENT_KEY: Final = Struct(">BQ")
 SEGMENT_ROW: Final = Struct(">QI")
-POSITIONS_ROW: Final = Struct(">QQQQBIQQQQQQQQQ")
+POSITIONS_ROW: Final = Struct(">QQQQBIQQQQQQQQQQ")
 OFFSET_MAX: Final = 2**63 - 1
 NO_TIMESTAMP: Final = -(2**63)
 
@@ -187,6 +195,8 @@ class Positions(NamedTuple):
     """Successful flushes."""
     flush_us: int = 0
     """Time that the flushes took together, in microseconds."""
+    work: int = 0
+    """What deriving this index from the journal would cost, in the units of `checkpoint`."""
 
     def after(self, flushed: Flushed) -> "Positions":
         """Return these positions, brought up to date with later flushes."""
@@ -470,6 +480,7 @@ class Index:
                 raise self._closed_error()
 
             self.catch_up()
+            self.prefetch()
             try:
                 if not copy_compactly(self.env, path, scratch):
                     return False
@@ -524,12 +535,24 @@ class Index:
     def copy(self, fd: int, target: Path) -> Positions:
         """Copy the index as of now to an empty file, while others read and append; return the journal's positions."""
         with self._copy_turn:
+            self.prefetch()
             # The index grows quickly during a copy, and its map cannot be resized until the copy ends.
             self._adjust_map(IndexMap.add_headroom)
             try:
                 return self._copy(fd, target)
             finally:
                 self._adjust_map(IndexMap.remove_headroom)
+
+    def prefetch(self) -> None:
+        """Read the file in order, before a pass over all rows.
+
+        The map has no readahead, which suits lookups. A pass would wait for the disk at each page that is not cached,
+        and meanwhile its transaction would make the file grow.
+        """
+        # The store may have been moved. Its pass is then only slower.
+        with interrupts.suppress(OSError, KafkaliteError), disk.opened(self.path, write=False) as fd:
+            for start in range(0, disk.file_size(fd), PREFETCH_BYTES):
+                disk.read(fd, PREFETCH_BYTES, start)
 
     def _adjust_map(self, resize: Callable[[IndexMap], None]) -> None:
         """Resize the map between two transactions, unless it enforces a bound, or a writer is stuck."""
@@ -990,13 +1013,23 @@ def set_timestamp(transaction: lmdb.Transaction, log_id: int, row: BatchRow, max
         transaction.put(key, row._replace(max_timestamp=max_timestamp).encode())
 
 
-def raise_timestamps(transaction: lmdb.Transaction, log_id: int) -> None:
-    """Restore a log's running maximum timestamps, where some rows have that of their own batch only."""
+def raise_timestamps(transaction: lmdb.Transaction, log_id: int, offset: int) -> None:
+    """Restore a log's running maximum timestamps from the batch at `offset` on, whose row has only its own maximum."""
     start, _ = log_bounds(transaction, log_id)
-    max_timestamp = NO_TIMESTAMP
-    for row in batches(transaction, log_id, start):
+    max_timestamp = running_max_before(transaction, log_id, offset, start)
+    for row in batches(transaction, log_id, max(offset, start)):
+        if row.last_offset > offset and row.max_timestamp >= max_timestamp:
+            return
         max_timestamp = max(max_timestamp, row.max_timestamp)
         set_timestamp(transaction, log_id, row, max_timestamp)
+
+
+def running_max_before(transaction: lmdb.Transaction, log_id: int, offset: int, start: int) -> int:
+    """Return the running maximum timestamp of the batches that end before an offset, but not before the log's start."""
+    row = next(batches_backward(transaction, log_id, offset), None)
+    if row is None or row.last_offset < start:
+        return NO_TIMESTAMP
+    return row.max_timestamp
 
 
 def published_end(transaction: lmdb.Transaction, log_id: int, published: int) -> int:

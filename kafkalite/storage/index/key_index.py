@@ -18,10 +18,9 @@ such entries (`cleaner.changed_logs`).
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from struct import Struct, unpack
-from types import MappingProxyType
 from typing import Final
 
 import lmdb
@@ -49,8 +48,8 @@ MAX_BYTES_PER_RECORD: Final = 560
 TABLES: Final = (index.KEYS, index.HISTORY)
 RECORDS_PER_CHUNK: Final = 1000
 """Records that `KeyIndexBuilder` indexes at a time, in whole batches. That blocks appends for a few milliseconds."""
-DERIVE_RECORDS: Final = 50_000
-"""The size of a chunk while nothing appends. The larger a chunk, the more records of a key share one write."""
+RECORDS_PER_FINAL_CHUNK: Final = 50_000
+"""The size of a chunk while appends wait anyway."""
 
 Entries = dict[bytes, bytes]
 """New entries, by the key of their row in `KEYS`."""
@@ -61,6 +60,7 @@ _pack = ENTRY.pack
 _pack_log = index.LOG_KEY.pack
 _KEYS: Final = index.KEYS[0]
 _TOKEN_AT: Final = index.LOG_KEY.size
+_HISTORY_TOKEN_FIELD: Final = slice(_TOKEN_AT + 2, -8)
 _ENTRY_SIZE: Final = ENTRY.size
 _LAST_ENTRY: Final = slice(-ENTRY.size, None)
 _NOT_PLAIN: Final = CODEC_BITS | TRANSACTIONAL | CONTROL
@@ -83,6 +83,13 @@ def _history_prefix(row: bytes) -> bytes:
     """Return the prefix of a key's rows in `HISTORY`. The length keeps it from matching the rows of a longer key."""
     token = row[_TOKEN_AT:]
     return index.HISTORY + row[index.LOG_ID_FIELD] + len(token).to_bytes(2) + token
+
+
+def row_key_of(key: bytes) -> bytes:
+    """Return the key of the row in `KEYS` that a row of either table belongs to."""
+    if key.startswith(index.KEYS):
+        return key
+    return index.KEYS + key[index.LOG_ID_FIELD] + key[_HISTORY_TOKEN_FIELD]
 
 
 def last_entry(value: bytes) -> int:
@@ -133,14 +140,14 @@ def entries_of(log_id: int, sealed: SealedBatch, base_offset: int, prepared: Pre
             entry = base_offset if values[0] is not None else -1 - base_offset
             return {row_key(log_id, keys[0]): _pack(entry)}
 
-    _refuse_transactions(attributes)
+    refuse_transactions(attributes)
     if prepared is not None and prepared.keys is not None:
         return _pack_entries(prepared.keys, base_offset)
     _, columns = batch.opened(sealed, with_headers=False)
     return _pack_entries(by_row(log_id, [columns]), base_offset)
 
 
-def _refuse_transactions(attributes: int) -> None:
+def refuse_transactions(attributes: int) -> None:
     if attributes & (TRANSACTIONAL | CONTROL):
         raise UnsupportedError(
             "a topic with key_index=True does not accept transactions from Kafka clients, because records are "
@@ -194,19 +201,19 @@ def remove_dropped(
     copy: SealedBatch,
     base_offset: int,
     dropped: Dropped | None = None,
-) -> None:
-    """Remove the entries of the records that a copy lacks.
+) -> int:
+    """Remove the entries of the records that a copy lacks, and return their number.
 
     Call this before the copy replaces its batches in the index: without `dropped`, it reads those batches.
     """
     has_every_offset = copy.count > copy.last_offset_delta
     if has_every_offset:
-        return
+        return 0
 
     # The measured size would be too large now, also for a key index that is off and is built again later.
     transaction.delete(ledger.key_of(ledger.KEY_INDEX_SIZE, log_id))
     if not has_rows(transaction, log_id):
-        return
+        return 0
 
     if dropped is None:
         views = []
@@ -216,8 +223,14 @@ def remove_dropped(
                 views.append(view)
         dropped = dropped_from(views, log_id, copy, base_offset)
 
+    return remove(transaction, dropped)
+
+
+def remove(transaction: lmdb.Transaction, dropped: Dropped) -> int:
+    """Remove entries, and return their number."""
     for row, dropped_offsets in dropped.items():
         _remove_entries(transaction, row, dropped_offsets)
+    return sum(map(len, dropped.values()))
 
 
 def dropped_from(replaced: Sequence[memoryview], log_id: int, copy: SealedBatch, base_offset: int) -> Dropped:
@@ -233,7 +246,8 @@ def dropped_from(replaced: Sequence[memoryview], log_id: int, copy: SealedBatch,
     dropped: Dropped = {}
     for row, row_entries in rows.items():
         row_offsets = {entry if entry >= 0 else -1 - entry for entry in row_entries}
-        if dropped_offsets := row_offsets - copy_offsets:
+        # If the copy is the last part of a split batch, the other parts have the earlier records.
+        if dropped_offsets := {offset for offset in row_offsets - copy_offsets if offset >= base_offset}:
             dropped[row] = dropped_offsets
     return dropped
 
@@ -365,7 +379,7 @@ def _read_if_intact(journal: Journal, log_id: int, row: BatchRow) -> memoryview 
 class KeyIndexBuilder:
     """Indexes the existing records of logs, one *chunk* of a few batches in each transaction.
 
-    `log_ids` is in the order of the partitions. `starts` has, by log id, the offset up to which rows already exist.
+    `log_ids` is in the order of the partitions.
 
     With `partition_of`, raises `TopicSettingsError` for a key in a partition that it does not belong to: a lookup
     would not find it there.
@@ -376,14 +390,13 @@ class KeyIndexBuilder:
         journal: Journal,
         log_ids: Sequence[int],
         partition_of: Callable[[bytes], int] | None = None,
-        starts: Mapping[int, int] = MappingProxyType({}),
         on_progress: Callable[[], object] = do_nothing,
     ) -> None:
         self._on_progress = on_progress
         self._journal = journal
         self._log_ids = log_ids
         self._partition_of = partition_of
-        self._next_offsets = dict(starts)
+        self._next_offsets: dict[int, int] = {}
         """By log id, the first offset that is not indexed yet."""
         self._partition = 0
         """The partition in which the next chunk begins."""
@@ -414,7 +427,7 @@ class KeyIndexBuilder:
         first_partition = 0
         next_offsets = dict(self._next_offsets)
         while True:
-            chunk, _ = self._next_chunk(transaction, first_partition, next_offsets, DERIVE_RECORDS)
+            chunk, _ = self._next_chunk(transaction, first_partition, next_offsets, RECORDS_PER_FINAL_CHUNK)
             if not chunk:
                 return
 
@@ -470,7 +483,7 @@ class KeyIndexBuilder:
             with contextlib.suppress(CorruptRecordError):
                 view = batch_reads.read(self._journal, self._log_ids[partition], row)
                 envelope, columns = batch.decode(view, with_headers=False)
-                _refuse_transactions(envelope.attributes)
+                refuse_transactions(envelope.attributes)
                 if self._partition_of is not None:
                     self._refuse_misplaced(partition, columns.keys, self._partition_of)
                 yield columns
@@ -524,22 +537,14 @@ def log_ids(transaction: lmdb.Transaction) -> set[int]:
     return indexed_logs
 
 
-def derive(target: index.Index, journal: Journal, starts: Mapping[int, int]) -> None:
-    """Build the key index in an index whose other tables are complete.
-
-    `starts` has, by log id, the offset up to which the existing rows are valid. The rows of other logs are discarded.
-    """
-    target.write(_delete_other_logs, starts)
-    builder = KeyIndexBuilder(journal, sorted(target.read(log_ids)), starts=starts)
-    while builder.index_chunk(target, target.write, DERIVE_RECORDS):
-        pass
-
-
-def _delete_other_logs(transaction: lmdb.Transaction, valid_logs: Collection[int]) -> None:
-    """Delete the rows of all logs but these."""
-    for log_id in index.logs_in(transaction, *TABLES):
-        if log_id not in valid_logs:
-            delete_log_rows(transaction, log_id)
+def count_offsets(transaction: lmdb.Transaction, log_ids: Iterable[int]) -> int:
+    """Return how many offsets these logs have from their starts on, which is at least their number of records."""
+    count = 0
+    for log_id in log_ids:
+        start, _ = index.log_bounds(transaction, log_id)
+        end, _ = index.log_end(transaction, log_id)
+        count += end - start
+    return count
 
 
 def delete_log_rows(transaction: lmdb.Transaction, log_id: int, on_progress: Callable[[], object] = do_nothing) -> None:

@@ -30,6 +30,7 @@ import lmdb
 import msgpack
 
 from kafkalite.common.topic_state import TopicState
+from kafkalite.formats.records.split import may_be_large
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.index import index, secondary
@@ -94,6 +95,8 @@ class LogTotals(NamedTuple):
     """How often batches were replaced by copies."""
     replacements: Sequence[Sequence[int]] = ()
     """Where the replacements of compacted records are (`replacements`)."""
+    large_from: int = NEVER
+    """The offset from which batches may be too large for lookups by key (`cleaner.splitting`)."""
 
 
 def key_of(table: bytes, number: int) -> bytes:
@@ -244,6 +247,15 @@ def _add_live_bytes(transaction: lmdb.Transaction, key: bytes, size: int) -> Non
         transaction.delete(key)
 
 
+def record_large(transaction: lmdb.Transaction, log_id: int, batches: Iterable[tuple[int, BatchRow]]) -> None:
+    """Lower a log's `large_from` for those of its batches that may be large. Each is given with its base offset."""
+    large_offsets = [
+        base_offset for base_offset, row in batches if may_be_large(row.last_offset + 1 - base_offset, row.length)
+    ]
+    if large_offsets and min(large_offsets) < totals(transaction, log_id).large_from:
+        set_totals(transaction, log_id, large_from=min(large_offsets))
+
+
 def delete_batches(transaction: lmdb.Transaction, log_id: int, rows: Sequence[BatchRow]) -> None:
     """Delete the rows of batches, and subtract them."""
     count(transaction, log_id, rows, sign=-1)
@@ -251,8 +263,8 @@ def delete_batches(transaction: lmdb.Transaction, log_id: int, rows: Sequence[Ba
         transaction.delete(index.BATCH_KEY.pack(index.BATCH, log_id, row.last_offset))
 
 
-def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable[tuple[int, BatchRow]]) -> None:
-    """Replace batches by the cleaner's copies, each given with its base offset."""
+def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Sequence[tuple[int, BatchRow]]) -> int:
+    """Replace batches by the cleaner's copies, each given with its base offset. Return how many were replaced."""
     log_start, _ = index.log_bounds(transaction, log_id)
     old_rows: list[BatchRow] = []
     new_rows: list[BatchRow] = []
@@ -261,12 +273,12 @@ def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable
             # The copied records were removed meanwhile. A follower's cleaner may have deleted all rows of the log, and
             # the copy's row would then move the log end offset back.
             continue
-        replaced_rows = list(index.batches(transaction, log_id, base_offset, copy.last_offset + 1))
-        # A row has the running maximum timestamp of its log, so the copy inherits that of the last replaced row.
-        last_row = replaced_rows[-1] if replaced_rows else copy
+        old_rows += index.batches(transaction, log_id, base_offset, copy.last_offset + 1)
+        # A row has the running maximum timestamp of its log, so the copy inherits it from the batch in which it ends.
+        last_row = index.batch_at(transaction, log_id, copy.last_offset) or copy
         new_rows.append(copy._replace(max_timestamp=last_row.max_timestamp))
-        old_rows += replaced_rows
 
+    record_large(transaction, log_id, copies)
     delete_batches(transaction, log_id, old_rows)
     count(transaction, log_id, sorted(new_rows))
     set_totals(transaction, log_id, rewrites=totals(transaction, log_id).rewrites + 1)
@@ -275,6 +287,7 @@ def replace_batches(transaction: lmdb.Transaction, log_id: int, copies: Iterable
     changes.append((NOTHING_TO_FREE, None))
     changes += mark(transaction, log_id)
     index.put_rows(transaction, changes)
+    return len(old_rows)
 
 
 # Checking

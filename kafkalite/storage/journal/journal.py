@@ -8,6 +8,9 @@ The journal knows nothing of offsets or the index. A segment is opened and mappe
 grown, and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map
 beyond its file's end is killed.
 
+A lookup by key reads a few batches from anywhere, so it uses no map (`read_isolated`). Each page fault in a map reads
+far ahead, which suits only replays, and a store may have more segments than a process can map.
+
 Where a map in any process prevents holes in its file (`disk.MAPS_PIN_SPACE`), only a scan has one, while it lasts. On a
 file system without holes, a map keeps the space of a removed segment, so all maps are released after a while.
 
@@ -39,6 +42,8 @@ ADDRESS_SPACE_SHARE: Final = 4
 """Under `ulimit -v`, the segments that a process maps take at most one part in this many."""
 MAX_FILES: Final = 4
 """Segments of a store that stay open for writing."""
+MAX_LOOKUP_FILES: Final = 32
+"""Segment files that a process keeps open for `read_isolated`, for all its directory stores."""
 COPY_BYTES: Final = 1 << 20
 RELEASE_SECONDS: Final = 2.0
 """How long a journal with `releases_maps` keeps its maps and descriptors."""
@@ -73,6 +78,14 @@ _all_maps: WeakValueDictionary[int, _Maps] = WeakValueDictionary()
 """The maps of all journals of this process."""
 
 
+class _LookupFiles(dict[int, tuple[int, OpenSegment]]):
+    """Like `Journal._files`, for the segments that `read_isolated` has opened, oldest first."""
+
+
+_all_lookup_files: WeakValueDictionary[int, _LookupFiles] = WeakValueDictionary()
+"""Those of all directory stores of this process. The segments of a single file share one descriptor."""
+
+
 class Journal:
     """The frames of one store. It takes no locks: callers hold WRITE to write and roll, and nothing to read."""
 
@@ -89,6 +102,9 @@ class Journal:
 
         self._files: dict[int, tuple[int, OpenSegment]] = {}
         """The newest segments in use, by number: `Segments.changes` before one was opened for writing, and its file."""
+        self._lookup_files = _LookupFiles()
+        if not self.segments.is_single_file:
+            _all_lookup_files[id(self)] = self._lookup_files
         self._linked = 0, 0
         """The segment that `check_linked` last found in the directory, and the directory's timestamp before that."""
         self.write_count = 0
@@ -236,7 +252,7 @@ class Journal:
                 open_segment = self.segments.open(number, write=False)
         except FileNotFoundError as error:
             interrupts.reraise()
-            raise CorruptRecordError(f"segment {number} is missing: {HOW_TO_RECOVER}") from error
+            raise _missing_error(number) from error
 
         fd, start, _ = open_segment
         header = segment.decode_header(disk.read(fd, segment.HEADER_SIZE, start), self.store_id)
@@ -269,6 +285,44 @@ class Journal:
         if len(data) != length:
             raise CorruptRecordError(f"segment {position >> NUMBER_SHIFT} has no {length} bytes at byte {byte}")
         return data
+
+    def read_isolated(self, position: int, length: int) -> bytes:
+        """Like `read`, without a map, so that the disk reads nothing but these bytes. The caller verifies them.
+
+        The accelerator's `frame_reader.c` does the same for a segment that is open, and otherwise calls this.
+        """
+        number = position >> NUMBER_SHIFT
+        byte = position & BYTE_MASK
+        entry = self._lookup_files.get(number)
+        if entry is None or entry[0] != self._changes[0]:
+            entry = self._open_for_lookups(number)
+
+        changes, (fd, start, _keep_open) = entry
+        data = disk.read(fd, length, start + byte)
+        if changes != self._changes[0]:
+            # The segment's range may have been reused during the read.
+            return self.read_isolated(position, length)
+        if len(data) != length:
+            raise CorruptRecordError(f"segment {number} has no {length} bytes at byte {byte}")
+        return data
+
+    def _open_for_lookups(self, number: int) -> tuple[int, OpenSegment]:
+        """Open a segment for reading, and return its new entry in `_lookup_files`."""
+        changes = self._changes[0]
+        try:
+            entry = (changes, self.segments.open(number, write=False))
+        except FileNotFoundError as error:
+            interrupts.reraise()
+            raise _missing_error(number) from error
+
+        files = self._lookup_files
+        if number in files:
+            files.clear()  # A segment was removed, and the counter does not say which one.
+        elif not self.segments.is_single_file:
+            _make_room_for_lookup_file()
+        files[number] = entry
+        self._release_later()
+        return entry
 
     def _segment_data(self, position: int) -> memoryview:
         """Return all bytes of the segment that a position lies in."""
@@ -313,13 +367,16 @@ class Journal:
         else:
             segment_map = _Map(ref(file), end, disk.map_read_only(fd, start, header.size), changes)
         self._maps[number] = segment_map
+        self._release_later()
+        return segment_map
 
+    def _release_later(self) -> None:
+        """With `releases_maps`, schedule `_release`, unless that is done."""
         if self._releases_maps:
             now = clock.monotonic()
             if now >= self._release_at:
                 background.after(RELEASE_SECONDS, self._release)
                 self._release_at = now + RELEASE_SECONDS
-        return segment_map
 
     # Replication
 
@@ -481,6 +538,7 @@ class Journal:
         for number in numbers:
             self._maps.pop(number, None)
             self._files.pop(number, None)
+            self._lookup_files.pop(number, None)
         return self.segments.remove(numbers)
 
     def share(self, changes: memoryview) -> None:
@@ -502,6 +560,11 @@ class Journal:
         self._release_at = 0.0
         self._maps.clear()
         self._files.clear()
+        self._lookup_files.clear()
+
+
+def _missing_error(number: int) -> CorruptRecordError:
+    return CorruptRecordError(f"segment {number} is missing: {HOW_TO_RECOVER}")
 
 
 def _make_room(size: int) -> None:
@@ -523,6 +586,17 @@ def _make_room(size: int) -> None:
             if not has_too_many_maps:
                 return
 
+        numbers = list(largest_cache)
+        if numbers:  # Another thread may have closed that journal meanwhile.
+            largest_cache.pop(numbers[0], None)
+
+
+def _make_room_for_lookup_file() -> None:
+    """Close files until there is room for one more. The oldest file of the journal with the most goes first."""
+    referents = [reference() for reference in _all_lookup_files.valuerefs()]
+    caches = [files for files in referents if files is not None]
+    while sum(map(len, caches)) >= MAX_LOOKUP_FILES:
+        largest_cache = max(caches, key=len)
         numbers = list(largest_cache)
         if numbers:  # Another thread may have closed that journal meanwhile.
             largest_cache.pop(numbers[0], None)

@@ -21,7 +21,7 @@ with the higher generation wins, so after a torn write the other slot is used. B
      104     8  tail              position at which the journal ends, when sealed
      112     8  tail chain        the chain there, when sealed
      120     8  index size        minimum size of the index's file, which never shrinks: a shorter one was truncated
-     128     8  index digest      XXH3 of the index's file, when sealed; 0 when it was not taken
+     128     8  index digest      when sealed: XXH3 of the index's file, or of a large one's size and time; 0 for none
      136     8  mount             number of the file system's mount when it was opened; 0 when unknown
      144     8  copy              the id of this replica; 0 in a store that is not replicated
      152     8  epoch             highest leader epoch in which this replica participated

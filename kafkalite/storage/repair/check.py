@@ -34,6 +34,7 @@ from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
 from kafkalite.interpreter import helper_command
 from kafkalite.log import plural
 from kafkalite.model import Progress
+from kafkalite.noop import do_nothing
 from kafkalite.reports import CheckReport, LogRange
 from kafkalite.storage import recovery
 from kafkalite.storage.cleaner import timestamps
@@ -401,8 +402,7 @@ class _Comparison:
     def _compare(self, table: bytes, stored: lmdb.Transaction) -> None:
         """Compare a table's rows that have an effect. The cleaner deletes those of removed batches only later."""
         if table == index.KEYS:
-            # The replay has not built the key index. The empty mapping says that no log has valid rows of it yet.
-            key_index.derive(self._derived, self._journal, {})
+            self._replay.derivation.index_keys(self._journal, report=do_nothing)
 
         with self._derived.begin() as derived:
             stale_rows = StaleRows(derived)

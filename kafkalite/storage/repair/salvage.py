@@ -180,8 +180,20 @@ class _Copy(NamedTuple):
     """The location of a batch that the cleaner has appended again."""
 
     base_offset: int
+    last_offset: int
     position: int
     path_segment: PathSegment
+
+
+def _is_split(copies: Sequence[_Copy], base_offset: int, last_offset: int, position: int) -> bool:
+    """Return whether one of a log's sorted copies is newer than a batch, and begins inside it.
+
+    The cleaner has then split the batch. Its first part may be gone, but the batch must not take that part's place:
+    it may have records that were deleted from the other parts since.
+    """
+    first_index = bisect_left(copies, base_offset + 1, key=attrgetter("base_offset"))
+    end_index = bisect_left(copies, last_offset + 1, key=attrgetter("base_offset"))
+    return any(copy.position > position for copy in copies[first_index:end_index])
 
 
 class Salvage:
@@ -345,11 +357,15 @@ class Salvage:
                         self._read_settings(valid_frame.batch)
 
                 if valid_frame.flags & frame.RELOCATED and not batch_problem(valid_frame):
-                    copy = _Copy(parse(valid_frame.batch).base_offset, valid_frame.position, path_segment)
+                    envelope = parse(valid_frame.batch)
+                    copy = _Copy(envelope.base_offset, envelope.last_offset, valid_frame.position, path_segment)
                     copies_by_log.setdefault(valid_frame.log_id, []).append(copy)
 
         for copies in copies_by_log.values():
             copies.sort(key=lambda copy: (copy.base_offset, -copy.position))
+            copies[:] = [
+                copy for copy in copies if not _is_split(copies, copy.base_offset, copy.last_offset, copy.position)
+            ]
         return copies_by_log
 
     def _read_settings(self, data: bytes) -> None:
@@ -561,6 +577,8 @@ class Salvage:
         entries = list(self._copies_before(log_id, envelope.base_offset + 1))
         is_offset_taken = envelope.base_offset < self._end_offsets.get(log_id, 0)
         if is_offset_taken or self._is_superseded(log_id, envelope):
+            return entries
+        if _is_split(self._copies.get(log_id, []), envelope.base_offset, envelope.last_offset, valid_frame.position):
             return entries
         return entries + self._accept_batch(valid_frame, envelope)
 

@@ -325,7 +325,7 @@ class FollowerJournal:
 
         def write(transaction: lmdb.Transaction) -> int:
             positions = index.read_positions(transaction)
-            batches_at_next_check = checkpoint.next_check(positions.batches)
+            work_before = positions.work
             for part in parts:
                 positions = self._index_part(transaction, part, positions)
                 self._on_progress()
@@ -335,9 +335,9 @@ class FollowerJournal:
             positions = positions._replace(tail=end, chain=chain, durable=end, published=end, spare_size=spare_size)
             index.write_positions(transaction, positions)
 
-            # At regular counts of batches, `publish` has the engine check whether a checkpoint is due. That is a copy
-            # of the index, which shortens recovery.
-            if positions.batches >= batches_at_next_check:
+            # At regular amounts of work, `publish` has the engine check whether a checkpoint is due. That is a copy of
+            # the index, which shortens recovery.
+            if checkpoint.needs_check(work_before, positions.work):
                 self._engine.committer.wants_checkpoint = True
             disk.fault_point("index commit")
             return transaction.id()
@@ -364,36 +364,46 @@ class FollowerJournal:
 
         batch = parse(batch_frame.batch)
         if batch_frame.flags & frame.RELOCATED:
-            self._index_copy(transaction, batch_frame, batch)
-            return positions
+            work = self._index_copy(transaction, batch_frame, batch)
+            return positions._replace(work=positions.work + work)
 
         catalog_epoch = positions.catalog
-        self._index_batch(transaction, batch_frame, batch, catalog_epoch)
+        indexed_count = self._index_batch(transaction, batch_frame, batch, catalog_epoch)
         # A new version of the catalog makes all processes read their topics again. Records that only raise log start
         # offsets do not need one.
         if batch_frame.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, batch_frame.batch)):
             catalog_epoch = batch.last_offset + 1
         return positions._replace(
-            catalog=catalog_epoch, batches=positions.batches + 1, records=positions.records + batch.count
+            catalog=catalog_epoch,
+            batches=positions.batches + 1,
+            records=positions.records + batch.count,
+            work=positions.work + checkpoint.BATCH_WORK + indexed_count,
         )
 
-    def _index_copy(self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope) -> None:
-        """Replace the rows of earlier batches by that of the copy that the leader's cleaner has made of them."""
+    def _index_copy(self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope) -> int:
+        """Replace the rows of earlier batches by that of the copy that the leader's cleaner has made of them.
+
+        Return the work that this adds to a recovery.
+        """
         log_id = batch_frame.log_id
         row = BatchRow(batch.last_offset, batch_frame.position, batch_frame.length, batch.max_timestamp, is_copy=True)
         sealed_batch = envelope.sealed(batch, batch_frame.batch)
 
         # The key index comes first, because it needs the old rows to find the records that the copy lacks.
-        key_index.remove_dropped(transaction, self._journal, log_id, sealed_batch, batch.base_offset)
-        ledger.replace_batches(transaction, log_id, [(batch.base_offset, row)])
+        dropped_count = key_index.remove_dropped(transaction, self._journal, log_id, sealed_batch, batch.base_offset)
+        replaced_count = ledger.replace_batches(transaction, log_id, [(batch.base_offset, row)])
         # Compaction may have removed records from the copy, and a reader that missed them must read on to the later
         # records of their keys. A follower does not know where those are, so it records the end of the log.
         replacements.add_unknown(transaction, log_id)
+        return checkpoint.work_of_copy(replaced_count, dropped_count)
 
     def _index_batch(
         self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope, catalog_epoch: int
-    ) -> None:
-        """Write the rows of a batch that extends its log, as the leader's commit has done."""
+    ) -> int:
+        """Write the rows of a batch that extends its log, as the leader's commit has done.
+
+        Return how many records that has put into key indexes.
+        """
         log_id = batch_frame.log_id
         end, max_timestamp = index.log_end(transaction, log_id)
         if batch.base_offset != end:
@@ -413,20 +423,23 @@ class FollowerJournal:
             if new_state is not None:
                 rows.append((index.PRODUCER_KEY.pack(index.PRODUCER, log_id, batch.producer_id), new_state.encode()))
 
+        indexed_count = 0
         if log_id < FIRST_USER_LOG:
             # The records of an internal log, such as topics or committed offsets, are also rows of the index.
             rows += internal_logs.rows(log_id, batch_frame.batch)
         elif self._has_key_index(transaction, log_id, catalog_epoch):
             sealed_batch = envelope.sealed(batch, batch_frame.batch)
             key_index.add(transaction, key_index.entries_of(log_id, sealed_batch, end))
+            indexed_count = batch.count
 
         # The rows are written last, because a change of the catalog is compared with the topics' old rows.
         if log_id == CATALOG_LOG:
             # The cleaner must also visit the logs whose topic or log start offset changes.
             ledger.mark_affected(transaction, rows)
-            self._build_key_indexes(transaction, rows)
+            indexed_count = self._build_key_indexes(transaction, rows)
         # This puts all the rows themselves, and updates the secondary indexes and totals that depend on them.
         secondary.write(transaction, rows)
+        return indexed_count
 
     def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog_epoch: int) -> bool:
         """Return whether a log's topic has a key index. The answer is cached until the catalog changes."""
@@ -439,8 +452,12 @@ class FollowerJournal:
             self._key_index_cache[log_id] = topic is not None and topic.settings["key_index"]
         return self._key_index_cache[log_id]
 
-    def _build_key_indexes(self, transaction: lmdb.Transaction, rows: ledger.Rows) -> None:
-        """Index the earlier records of the topics whose key index these rows of the catalog are about to switch on."""
+    def _build_key_indexes(self, transaction: lmdb.Transaction, rows: ledger.Rows) -> int:
+        """Index the earlier records of the topics whose key index these rows of the catalog are about to switch on.
+
+        Return about how many records those are.
+        """
+        indexed_count = 0
         for key, value in rows:
             if key[:1] != index.TOPICS or not value:
                 continue
@@ -459,3 +476,5 @@ class FollowerJournal:
             builder = key_index.KeyIndexBuilder(self._journal, old_topic.log_ids, on_progress=self._on_progress)
             # On a new builder, `finish` indexes all batches of these logs, in this transaction.
             builder.finish(transaction)
+            indexed_count += key_index.count_offsets(transaction, old_topic.log_ids)
+        return indexed_count

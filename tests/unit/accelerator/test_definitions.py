@@ -15,12 +15,12 @@ import pytest
 from kafkalite import Record, RecordMetadata, Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Fetched
-from kafkalite.common.operation import NO_RECORD, Append, Expectation, Operation
+from kafkalite.common.operation import NO_RECORD, Append, Expectation, Operation, Prepared
 from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import table
 from kafkalite.storage import catalog, commit, flush
-from kafkalite.storage.index import index, key_index, ledger, producers, reader_table, reader_tables
+from kafkalite.storage.index import checkpoint, index, key_index, ledger, producers, reader_table, reader_tables
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, disk, shared_page
@@ -190,6 +190,7 @@ def test_every_offset_size_and_flag_matches_python() -> None:
         "FIRST_USER_LOG": catalog.FIRST_USER_LOG,
         "CACHED_LOGS": commit.CACHED_LOGS,
         "NO_TRANSACTION": commit.NO_TRANSACTION,
+        "BATCH_WORK": checkpoint.BATCH_WORK,
         "AVERAGED_FLUSHES": flush.AVERAGED_FLUSHES,
         "MAX_PAGE_RECORDS": table.PAGE_RECORDS,
     }
@@ -343,6 +344,7 @@ def test_every_attribute_exists_on_its_owner(store: Store, topic: Topic[Any, Any
         "Root": dir(segments.root),
         "OpenFile": dir(segments.root.file()),
         "Operation": dir(Operation()),
+        "Prepared": dir(Prepared),
         "TopicEncoder": dir(topic._encoder),
         "TopicState": dir(topic._encoder.state),
         "settings": list(topic._encoder.state.settings),

@@ -65,18 +65,19 @@ def in_c(call: Lookup, kind: str = "lookups") -> Any:
     return result
 
 
-def after_mapping(action: Callable[[], object]) -> Any:
-    """Return a context in which the first read of the journal is preceded by an action."""
+def after_opening(store: Store, action: Callable[[], object]) -> Any:
+    """Return a context in which a lookup opens its segment, and an action precedes its first read."""
     actions = [action]
-    original = Journal._checked
+    original = Journal._open_for_lookups
+    engine_of(store).journal._release()
 
-    def checked(journal: Journal, position: int) -> Any:
-        mapped = original(journal, position)
+    def open_for_lookups(journal: Journal, number: int) -> Any:
+        entry = original(journal, number)
         while actions:
             actions.pop()()
-        return mapped
+        return entry
 
-    return mock.patch.object(Journal, "_checked", checked)
+    return mock.patch.object(Journal, "_open_for_lookups", open_for_lookups)
 
 
 @pytest.mark.parametrize(("partitions", "policy"), [(1, "delete"), (3, "delete"), (2, "compact,delete")])
@@ -217,19 +218,32 @@ def test_a_closed_handle(store: Store, lookup: Lookup) -> None:
 
 @needs_maps
 def test_a_truncated_file(store: Store, lookup: Lookup) -> None:
-    file, _ = where(store.path, frames_of(store.path, LOG)[0].position)
-    size = file.stat().st_size
-    os.truncate(file, size - 4096)
-    assert agreed(lookup)[0] is errors.CorruptRecordError
-    os.truncate(file, size)
+    file, byte = where(store.path, frames_of(store.path, LOG)[0].position)
+    contents = file.read_bytes()
+
+    os.truncate(file, byte)
+    outcome = agreed(lookup)
+    file.write_bytes(contents)
+
+    assert outcome[0] is errors.CorruptRecordError
 
 
-def test_a_read_is_discarded_if_a_segment_changes_meanwhile(store: Store, lookup: Lookup) -> None:
-    changes = engine_of(store).journal.segments.changes
-    declined = accelerator.c.counts()["lookups"][1]
-    with after_mapping(lambda: changes.__setitem__(0, changes[0] + 1)):
-        assert lookup().value == b"c"
-    assert accelerator.c.counts()["lookups"][1] == declined + 1
+def test_a_read_is_repeated_if_a_segment_has_changed(store: Store, lookup: Lookup) -> None:
+    journal = engine_of(store).journal
+    changes = journal.segments.changes
+
+    def change_segments() -> None:
+        changes[0] += 1
+
+    # First while C reads a segment that was open before, and then while Python reads one that it has just opened.
+    change_segments()
+    with mock.patch.object(journal.segments, "open", wraps=journal.segments.open) as open_segment:
+        assert in_c(lookup).value == b"c"
+        assert open_segment.call_count == 1
+
+        with after_opening(store, change_segments):
+            assert in_c(lookup).value == b"c"
+        assert open_segment.call_count == 3
 
 
 def test_a_platform_without_maps(store: Store, lookup: Lookup) -> None:
@@ -240,7 +254,7 @@ def test_a_platform_without_maps(store: Store, lookup: Lookup) -> None:
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError, ValueError])
 def test_an_exception_of_a_signal_handler_is_raised(store: Store, lookup: Lookup, error: type[BaseException]) -> None:
-    with after_mapping(mock.Mock(side_effect=error)), pytest.raises(error):
+    with after_opening(store, mock.Mock(side_effect=error)), pytest.raises(error):
         lookup()
     assert not lifecycle.is_own(engine_of(store).index.reading)
     assert not engine_of(store).index._readers()

@@ -3,6 +3,7 @@
 import itertools
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -139,21 +140,28 @@ def test_the_cleaner_runs_before_each_read_in_turn(
 ) -> None:
     engine = engine_of(store)
     call, expected = READS[name]
-    original = engine.journal._checked  # every read begins with it, in C too
     plan = list[bool]()
     if name == "get":  # in C it reads during its snapshot, where only the test above can move batches
         monkeypatch.setattr(store._backend, "try_lookup", None)
 
-    def read_late(position: int) -> Any:
+    def read_late(original: Callable[..., Any], *arguments: int) -> Any:
         if plan and not lifecycle.is_own(engine.index.reading) and plan.pop():
-            with monkeypatch.context() as patch:
-                patch.setattr(engine.journal, "_checked", original)
-                move(store)
+            remaining_plan = plan.copy()
+            plan.clear()  # The cleaner's own reads are not disturbed.
+            move(store)
+            plan[:] = remaining_plan
             with pytest.raises(CorruptRecordError):
-                original(position)
-        return original(position)
+                original(*arguments)
 
-    monkeypatch.setattr(engine.journal, "_checked", read_late)
+        try:
+            return original(*arguments)
+        finally:
+            engine.journal._lookup_files.clear()  # C would read an open segment by itself.
+
+    # Every read begins with one of these, in C too.
+    engine.journal._lookup_files.clear()
+    for method in ("_checked", "read_isolated"):
+        monkeypatch.setattr(engine.journal, method, partial(read_late, getattr(engine.journal, method)))
     for undisturbed in itertools.count():
         plan[:] = [True] * moves + [False] * undisturbed
         assert call(store) == expected

@@ -205,7 +205,7 @@ def test_the_interval_flush_and_wakeups_follow(
 def test_readers_checkpoints_and_the_next_segment_are_attended_to(
     open_store: OpenStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoint, "CHECK_BATCHES", 10)
+    monkeypatch.setattr(checkpoint, "CHECK_WORK", 10 * (checkpoint.BATCH_WORK + 1))
     store = open_store(path, durability="none")
     topic = used(store)
     engine = engine_of(store)

@@ -216,5 +216,6 @@ def test_lmdb_never_sees_a_lock_file_of_a_private_index(place: Place, monkeypatc
     monkeypatch.setattr(lmdb, "open", recorded)
     state, _ = read_superblock(place)
     assert state is not None
-    opening._private_index(place, state).close()
+    with disk.opened(place.file, write=False) as fd:
+        opening._private_index(place, fd, state).close()
     assert seen[-1] is False

@@ -292,7 +292,10 @@ def test_a_mass_rejection_takes_several_commits_and_keeps_its_messages(
 
 
 def test_the_copies_of_delete_key_count_against_the_quota(store: Store, server: Server) -> None:
-    store.topic("t", key_index=True).append_many([LARGE, b""], keys=[b"kept", b"k"])
+    # The index comes later, because it would have the two records stored in separate batches.
+    topic = store.topic("t", merge_batches=False)
+    topic.append_many([LARGE, b""], keys=[b"kept", b"k"])
+    topic.alter(key_index=True)
     with connect(server) as remote, patch.object(Call, "charge") as charge:
         remote.topic("t").delete_key(b"k")
     assert charge.call_args.args[0] > len(LARGE)

@@ -196,8 +196,9 @@ def test_a_damaged_batch_stays_and_a_key_is_read_past_it(path: Path) -> None:
 def test_a_checkpoint_is_due_after_many_batches(
     path: Path, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoint, "MIN_BATCHES", 200)
-    monkeypatch.setattr(checkpoint, "CHECK_BATCHES", 50)
+    monkeypatch.setattr(checkpoint, "MIN_WORK", 200 * (checkpoint.BATCH_WORK + 1))
+    monkeypatch.setattr(checkpoint, "CHECK_WORK", 50 * (checkpoint.BATCH_WORK + 1))
+    monkeypatch.setattr(checkpoint, "INDEX_BYTES_PER_WORK", 1000)
     store = kafkalite.connect(path, durability="interval")
     file = resolve(path).checkpoint
 

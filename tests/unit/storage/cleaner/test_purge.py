@@ -275,7 +275,7 @@ def test_a_purge_renews_the_checkpoint(open_store: OpenStore, path: Path, manual
     store.compact(purge=True)
     engine = engine_of(store)
     manual_clock.advance(1)
-    until(lambda: checkpoint._last_tail(engine.place) == engine.positions().tail)
+    until(lambda: checkpoint._last_trailer(engine.place).tail == engine.positions().tail)
     assert search_store(path, GONE) == {}
 
 

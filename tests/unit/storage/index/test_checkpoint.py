@@ -4,7 +4,7 @@ import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import pytest
 
@@ -12,14 +12,19 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreBusyError
 from kafkalite.log import log
+from kafkalite.storage.catalog import CATALOG_LOG
+from kafkalite.storage.cleaner import segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
-from kafkalite.storage.index import checkpoint
+from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import background, disk
+from tests.kit.cost import metered
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.index.checkpoint_kit import Recoveries, cut, recoveries, rows, take
+from tests.unit.storage.index.history_kit import recover_after_histories
 from tests.unit.storage.kit import Fault, Killed, flip, values
+from tests.unit.storage.kit import copy as copy_store
 
 __all__ = ["recoveries"]  # fixtures
 
@@ -61,6 +66,16 @@ def test_recovery_resumes_from_a_checkpoint(
         assert store.check().ok
     store.close()
     assert recoveries == [True, True]
+
+
+@pytest.mark.gate
+def test_recovery_restores_the_store_after_a_few_histories(
+    path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, seed: int
+) -> None:
+    """`tests/soak/storage/index` has many more."""
+    recover_after_histories(path, monkeypatch, seed, range(6))
+
+    assert recoveries[0] is True
 
 
 def test_a_copy_of_an_open_store_resumes_from_its_checkpoint(path: Path, recoveries: Recoveries) -> None:
@@ -106,37 +121,209 @@ def test_deleted_records_stay_deleted_after_recovery_from_a_checkpoint(
     assert recoveries == [True]
 
 
-@pytest.mark.usefixtures("recoveries")
-def test_a_checkpoint_is_due_when_the_segment_in_which_it_ends_was_freed(path: Path) -> None:
+def take_in_a_segment_of_its_own(store: kafkalite.Store) -> None:
+    """Take a checkpoint that ends in a segment with nothing but a record of the catalog."""
+    segment_space.roll(engine_of(store))
+    take(store)
+    segment_space.roll(engine_of(store))
+
+
+def free_the_checkpoints_segment(store: kafkalite.Store) -> None:
+    engine = engine_of(store)
+    last_number = segment.number_of(checkpoint._last_trailer(engine.current_location()).tail)
+    with cleaner_of(engine).locked(engine, 60):
+        segment_space.rewrite(engine, CATALOG_LOG, size=0)
+        segment_space.free_segments(engine)
+    assert last_number not in engine.read_index(index.segment_sizes)
+
+
+def test_a_checkpoint_is_used_after_the_segment_in_which_it_ends_was_freed(
+    path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
+) -> None:
+    store = kafkalite.connect(path)
+    life(store, "before")
+    take_in_a_segment_of_its_own(store)
+    life(store, "after")
+    free_the_checkpoints_segment(store)
+    expected = rows(store)
+
+    cut(store, monkeypatch)
+
     with kafkalite.connect(path) as store:
-        engine = engine_of(store)
-        busy = store.topic("busy")
-        for _ in range(4):
-            busy.append(bytes(6000))
-        take(store)
-        assert not checkpoint.is_due(engine.index, engine.current_location())
-        for _ in range(40):
-            busy.append(bytes(6000))
-        busy.delete_records(busy.end_offsets())
-        cleaner_of(engine).clean()
-        assert checkpoint.is_due(engine.index, engine.current_location())
+        assert rows(store) == expected
+        assert store.check().ok
+    assert recoveries == [True]
+
+
+@pytest.mark.parametrize("history", ["another file", "another era"])
+def test_a_freed_segment_does_not_let_the_checkpoint_of_another_history_pass(
+    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, history: str
+) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"common")
+    copy = copy_store(path, tmp_path / f"copy{path.suffix}")
+    restored_path = copy_store(path, tmp_path / f"restored{path.suffix}")
+
+    # Each copy begins the same next era with its first write. The original stays in its own.
+    with kafkalite.connect(copy if history == "another file" else path) as store:
+        store.topic("t").append(b"only in the checkpoint")
+        take_in_a_segment_of_its_own(store)
+        foreign_checkpoint = engine_of(store).current_location().checkpoint.read_bytes()
+    if history == "another era":
+        monkeypatch.setattr(checkpoint, "_origin", lambda _: checkpoint._last_trailer(resolve(path)).origin)
+
+    store = kafkalite.connect(restored_path)
+    store.topic("t").append(b"only in the journal")
+    for _ in range(3):
+        segment_space.roll(engine_of(store))
+    resolve(restored_path).checkpoint.write_bytes(foreign_checkpoint)
+    monkeypatch.setattr(checkpoint, "is_due", lambda *_: False)
+    free_the_checkpoints_segment(store)
+    cut(store, monkeypatch)
+
+    with kafkalite.connect(restored_path) as store:
+        assert values(store) == [b"common", b"only in the journal"]
+    assert recoveries == [False]
+
+
+def is_due(store: kafkalite.Store) -> bool:
+    engine = engine_of(store)
+    return checkpoint.is_due(engine.index, engine.current_location())
+
+
+def test_a_checkpoint_is_due_in_the_next_era(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = kafkalite.connect(path)
+    store.topic("t").append(b"a")
+    take(store)
+    assert not is_due(store)
+
+    cut(store, monkeypatch)
+
+    with kafkalite.connect(path) as store:
+        assert is_due(store)
 
 
 @pytest.mark.usefixtures("recoveries")
 def test_a_large_index_is_not_copied_for_each_freed_segment(path: Path) -> None:
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
-        engine = engine_of(store)
         busy = store.topic("busy")
         store.topic("keys", key_index=True).append_many([b""] * 4000, keys=[b"%250d" % key for key in range(4000)])
-        due = []
-        for number in range(8):
+        take(store)
+
+        for _ in range(8):
             busy.append(bytes(500_000))
-            if number == 0:
-                take(store)
             busy.delete_records(busy.end_offsets())
-            due.append(checkpoint.is_due(engine.index, engine.current_location()))
-        assert not any(due[:3])
-        assert due[-1] is True
+            assert not is_due(store)
+
+
+def test_a_checkpoint_is_due_when_most_of_its_rows_were_deleted(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("keys", key_index=True).append_many([b""] * 6000, keys=[b"%250d" % key for key in range(6000)])
+        take(store)
+        assert not is_due(store)
+
+        store.delete_topic("keys")
+
+        assert is_due(store)
+
+
+@pytest.fixture
+def frequent_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a checkpoint due after 1,000 indexed records."""
+    monkeypatch.setattr(checkpoint, "MIN_WORK", 1000)
+    monkeypatch.setattr(checkpoint, "CHECK_WORK", 250)
+
+
+def append_keys(topic: kafkalite.Topic[Any, Any], count: int) -> None:
+    topic.append_many([b""] * count, keys=[b"%d" % (number % 10) for number in range(count)])
+
+
+@pytest.mark.usefixtures("frequent_checkpoints")
+@pytest.mark.parametrize("work", ["appended", "indexed later", "deleted"])
+def test_indexed_records_count_toward_the_next_checkpoint(path: Path, manual_clock: ManualClock, work: str) -> None:
+    file = resolve(path).checkpoint
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t", key_index=work == "deleted")
+        append_keys(topic, 3000)
+        manual_clock.advance(0)
+        assert file.exists() == (work == "deleted")
+        take(store)
+        old_checkpoint = file.read_bytes()
+
+        if work == "appended":
+            append_keys(store.topic("indexed", key_index=True), 1000)
+        elif work == "indexed later":
+            topic.alter(key_index=True)
+        else:
+            topic.delete_key(b"0")
+        manual_clock.advance(0)
+
+        assert file.read_bytes() != old_checkpoint
+
+
+@pytest.mark.usefixtures("frequent_checkpoints")
+def test_a_store_that_only_short_processes_write_gets_checkpoints(path: Path) -> None:
+    """The background thread does not run in this test."""
+    has_checkpoint = []
+    for _ in range(3):
+        with kafkalite.connect(path) as store:
+            append_keys(store.topic("t", key_index=True), 400)
+        has_checkpoint.append(resolve(path).checkpoint.exists())
+
+    assert has_checkpoint == [False, False, True]
+
+
+def test_closing_completes_the_renewal_after_a_purge(path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        topic = store.topic("t", key_index=True)
+        topic.append(b"", key=b"an erased key")
+        take(store)
+
+        topic.delete_key(b"an erased key")
+        store.compact(purge=True)
+
+    assert b"an erased key" not in resolve(path).checkpoint.read_bytes()
+
+
+@pytest.mark.parametrize("cleaning", ["delete_key", "compaction", "retention", "delete_topic"])
+def test_recovery_after_a_cleaning_does_not_cost_more_with_more_records(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, cleaning: str
+) -> None:
+    def lines_of_recovery(count: int) -> int:
+        path = tmp_path / f"{count}.klite"
+        store = kafkalite.connect(path)
+        topic = store.topic("t", key_index=True, cleanup_policy="compact,delete")
+        topic.append_many([b"old", b"other"], keys=[b"changed", b"other"])
+        for start in range(0, count, 1000):
+            topic.append_many([b""] * 1000, keys=[b"%d" % number for number in range(start, start + 1000)])
+        store.compact()
+        take_in_a_segment_of_its_own(store)
+
+        if cleaning == "delete_key":
+            topic.delete_key(b"changed")
+        elif cleaning == "compaction":
+            topic.append(b"new", key=b"changed")
+            store.compact()
+        elif cleaning == "retention":
+            topic.delete_records({0: 2})
+        else:
+            store.delete_topic("t")
+        free_the_checkpoints_segment(store)
+        cut(store, monkeypatch)
+
+        with metered() as measure:
+            cost = measure(lambda: kafkalite.connect(path).close())
+        with kafkalite.connect(path) as store:
+            assert store.check().ok
+        return cost.lines
+
+    # Without this, the cleaner would move the old batches, and recovery would rightly replay those copies.
+    monkeypatch.setattr(segment_space, "NEGLIGIBLE_RATIO", 0)
+    small_lines = lines_of_recovery(1000)
+    large_lines = lines_of_recovery(8000)
+
+    assert recoveries == [True, True]
+    assert large_lines < 1.5 * small_lines
 
 
 def test_journal_before_a_checkpoint_is_not_read(
@@ -168,7 +355,8 @@ def damaged(data: bytes, how: str) -> bytes:
         case "torn":
             return data[: disk.PAGE] + bytes(disk.PAGE) + data[2 * disk.PAGE :]
         case "another schema":
-            return data[:-24] + bytes(4) + data[-20:]
+            schema_at = data.rindex(checkpoint.MAGIC) + len(checkpoint.MAGIC)
+            return data[:schema_at] + bytes(4) + data[schema_at + 4 :]
     raise AssertionError(how)
 
 
