@@ -89,6 +89,14 @@ def is_free_within(threads: "threading.Lock | threading.RLock", timeout: float |
     return bool(results)
 
 
+def give_way() -> None:
+    """Pause between two turns at a lock, for long enough that each waiting thread or process can try to get it.
+
+    These locks are not fair. A loop that takes one again at once can keep the others waiting until it ends.
+    """
+    clock.sleep(2 * MAX_SLEEP)
+
+
 def _unknown_holder() -> None:
     return None
 

@@ -30,6 +30,7 @@ from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.ledger import key_of
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
+from kafkalite.system.locks import give_way
 
 WRITE_SECONDS: Final = 0.001
 """How long one transaction may read rows: each LMDB call may have to wait for busy threads of this process."""
@@ -55,6 +56,8 @@ def update(engine: Engine, *, finishes_sweeps: bool = False) -> int:
     update_pass = _UpdatePass(engine, published, finishes_sweeps)
     while log_id is not None:
         log_id = engine.write_index(update_pass.process_chunk, log_id)
+        if log_id is not None:
+            give_way()
     return published
 
 

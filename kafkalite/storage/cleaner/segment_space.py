@@ -71,6 +71,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
+from kafkalite.system.locks import give_way
 
 ROWS_PER_CHUNK: Final = 500
 SMALL_STATE_ROWS: Final = 100
@@ -636,6 +637,8 @@ def _append_state(engine: Engine, log_id: int) -> None:
             if chunk.last_key is None:
                 break
             next_key = chunk.last_key + b"\0"
+            if chunk.is_full:
+                give_way()
 
     assert start is not None, "every internal log has a table"
     remove_before(engine, {log_id: start})
@@ -653,6 +656,8 @@ class _RewriteChunk:
         """The log's end offset before this chunk."""
         self.last_key: bytes | None = None
         """The key of the chunk's last row; None if there was no row."""
+        self.is_full = False
+        """Whether the chunk has reached a limit, so that more rows may follow."""
 
     def decide(self, snapshot: Snapshot) -> Sequence[Append]:
         """Read the chunk's rows within its commit, and return what to append. Set `base_offset` and `last_key`."""
@@ -668,6 +673,7 @@ class _RewriteChunk:
             size += secondary.state_size(key, value)
             if size >= BYTES_PER_COMMIT:
                 break
+        self.is_full = size >= BYTES_PER_COMMIT or len(rows) == ROWS_PER_CHUNK
 
         if self._log_id == CATALOG_LOG:
             records = [catalog.record_of(key, value) for key, value in rows]

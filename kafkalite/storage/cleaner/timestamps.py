@@ -24,6 +24,7 @@ from kafkalite.storage.index import index
 from kafkalite.storage.index.index import NO_TIMESTAMP, BatchRow
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.locks import give_way
 
 BYTES_PER_CHUNK: Final = MIB
 ROWS_PER_CHUNK: Final = 100
@@ -122,6 +123,8 @@ def _lower_log(engine: Engine, log_id: int) -> None:
         end = engine.read(Snapshot.log_end_offset, log_id)
         offset = engine.write_index(_lower_chunk, engine.journal, log_id, offset, previous_end)
         previous_end = end
+        if offset is not None:
+            give_way()
 
 
 def _lower_chunk(
