@@ -787,6 +787,8 @@ def _rebuild(place: Place, fd: int, block: Superblock, steps: memoryview | None 
     was_power_lost = _was_power_lost(place, fd, block)
     reason = _reason_for_rebuild(place, fd, block)
     _remove_index(place)
+    if was_power_lost:
+        _leave_placeholder_for_index(place)
 
     try:
         with RebuildProgress(place.path, reason, steps) as progress:
@@ -806,6 +808,12 @@ def _rebuild(place: Place, fd: int, block: Superblock, steps: memoryview | None 
     disk.rename(place.new_index, place.index)
     disk.flush_directory(place.directory)
     return recovered
+
+
+def _leave_placeholder_for_index(place: Place) -> None:
+    """Let a recovery that is interrupted start from the checkpoint again, which it would not after a deleted index."""
+    with disk.opened(place.index, write=True, create=place.access()) as fd:
+        disk.truncate(fd, 1)
 
 
 def rebuild_sealed(place: Place) -> None:

@@ -5,6 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Literal
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreBusyError
 from kafkalite.log import log
+from kafkalite.storage import recovery
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
@@ -426,6 +428,24 @@ def test_killed_checkpoint_leaves_the_old_or_the_new_one(
         assert not (resolve(path).run / resolve(path).checkpoint.name).exists()
     assert step > 5
     assert set(recoveries) == {True}
+
+
+def test_an_interrupted_recovery_starts_from_the_checkpoint_again(
+    path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
+) -> None:
+    store = kafkalite.connect(path)
+    store.topic("t").append(b"before")
+    take(store)
+    store.topic("t").append(b"after")
+    cut(store, monkeypatch)
+    with monkeypatch.context() as patches:
+        patches.setattr(recovery.Derivation, "finish", Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt):
+            kafkalite.connect(path)
+
+    with kafkalite.connect(path) as store:
+        assert values(store) == [b"before", b"after"]
+    assert recoveries == [True]
 
 
 def test_others_read_and_append_while_the_index_is_copied(path: Path) -> None:
