@@ -311,7 +311,8 @@ _ROWS: Final = (
             "The format of values, which is taken from `value=` when the topic is created. It works like key_format.",
             is_public=True, is_extension=True),
     Setting("topic", "merge_batches", bool, True, (),
-            "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd.",
+            "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd. With "
+            "key_index, it also splits the large batches that were written before the topic had its index.",
             is_extension=True),
     Setting("topic", "delete_finished", bool | list, False, (),
             "Whether records are removed once all consumer groups and share groups of the topic have finished them. "

@@ -411,7 +411,7 @@ LIMITS = (
     ),
     Limit("memory to compile it", "kafkalite.formats.protobuf.compiler:MAX_MEMORY_BYTES", "bytes", "status 422"),
     Limit(
-        "wait for another process to open or close the store",
+        "wait for another process to open or close the store, unless it is making progress with a rebuild",
         "kafkalite.storage.opening:OPEN_TIMEOUT",
         "s",
         "`StoreBusyError` names the process",
@@ -427,6 +427,12 @@ LIMITS = (
         "kafkalite.storage.journal.journal:MAX_MAPS",
         "",
         "the oldest one is closed. An open store uses about 10 file descriptors, plus one per mapped segment",
+    ),
+    Limit(
+        "segment files that a process keeps open for lookups by key",
+        "kafkalite.storage.journal.journal:MAX_LOOKUP_FILES",
+        "",
+        "the oldest one is closed. A store that is a single file needs none",
     ),
     Limit("problems listed by a check", "kafkalite.storage.repair.check:MAX_PROBLEMS", "", "the rest are omitted"),
     Limit(

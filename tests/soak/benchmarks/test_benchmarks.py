@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import everyday, jobs, lone, overview, pipelines, queues, replicas, report, summary
+from tests.benchmarks import everyday, jobs, large, lone, overview, pipelines, queues, replicas, report, summary
 
 pytestmark = pytest.mark.release
 
@@ -96,3 +96,10 @@ def test_lone_jobs_and_transactions_are_measured(tmp_path: Path, capsys: pytest.
 def test_a_lost_or_repeated_job_fails_the_benchmark(numbers: tuple[int, ...], problem: str) -> None:
     with pytest.raises(RuntimeError, match=problem):
         jobs.start_times([(number, 0) for number in numbers], 3)
+
+
+def test_the_large_store_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    assert large.main(["--events", "20000", "--directory", str(tmp_path)]) == 0
+
+    assert "| Recovery after retention and compaction, CPU s |" in capsys.readouterr().out
+    assert list(tmp_path.iterdir()) == []
