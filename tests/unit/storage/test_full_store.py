@@ -213,10 +213,12 @@ def test_delete_key_may_use_the_reserve(open_store: OpenStore, path: Path) -> No
 
 def test_delete_key_makes_room(open_store: OpenStore, path: Path) -> None:
     store = open_store(path, max_store_bytes=2 * BOUND, durability="none")
-    customers = store.topic("customers", key_index=True)
+    customers = store.topic("customers", merge_batches=False)
     clicks = store.topic("clicks")
     for _ in range(12):
         customers.append_many([VALUE * 4, b""], keys=[b"ann", b"bob"])
+    # The batches predate the key index, so they are not split, and a deletion has to copy the other key's values.
+    customers.alter(key_index=True)
     with contextlib.suppress(StoreFullError):
         while True:
             clicks.append(VALUE, timestamp_ms=clock.now_ms() - 10_000)
