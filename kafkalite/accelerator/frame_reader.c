@@ -182,18 +182,15 @@ static PyObject *find_lookup_file(PyObject *journal, int64_t segment)
 /* Read `size` bytes at a position of an OpenSegment. Returns false on error, or if the read fails or is short. */
 static bool read_segment(PyObject *open_segment, int64_t position, uint8_t *buffer, size_t size)
 {
-    int64_t fd;
-    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_FD), &fd)) {
-        return false;
-    }
-    int64_t segment_start;
-    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_START), &segment_start)) {
+    int fd;
+    int64_t file_offset;
+    if (!locate_in_file(open_segment, (uint64_t)position, &fd, &file_offset)) {
         return false;
     }
 
     ssize_t read_size;
     Py_BEGIN_ALLOW_THREADS
-    read_size = pread((int)fd, buffer, size, segment_start + byte_in_segment((uint64_t)position));
+    read_size = pread(fd, buffer, size, file_offset);
     Py_END_ALLOW_THREADS
     return read_size == (ssize_t)size;
 }

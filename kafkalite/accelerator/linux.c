@@ -84,7 +84,7 @@ static bool is_directory_unchanged(Commit *commit, PyObject *journal, int64_t mo
 
 /* Return whether one system call shows that a segment is linked: the fast path of Journal.check_linked. Returns false
  * on error too. */
-static bool is_segment_linked(Commit *commit, PyObject *journal, int64_t segment, int64_t fd)
+static bool is_segment_linked(Commit *commit, PyObject *journal, int64_t segment, int fd)
 {
     if (fixed(commit, FIXED_IS_SINGLE_FILE) == Py_True) {
         return has_link(fd);
@@ -178,12 +178,9 @@ bool write_directly(Commit *commit, bool checks_link)
     if (open_segment == NULL) {
         return false;
     }
-    int64_t fd;
-    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_FD), &fd)) {
-        return false;
-    }
-    int64_t segment_start;
-    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_START), &segment_start)) {
+    int fd;
+    int64_t file_offset;
+    if (!locate_in_file(open_segment, position, &fd, &file_offset)) {
         return false;
     }
 
@@ -191,7 +188,7 @@ bool write_directly(Commit *commit, bool checks_link)
     Py_ssize_t size = PyByteArray_Size(commit->frames);
     Py_ssize_t written_size;
     Py_BEGIN_ALLOW_THREADS
-    written_size = pwrite((int)fd, data, (size_t)size, segment_start + byte_in_segment(position));
+    written_size = pwrite(fd, data, (size_t)size, file_offset);
     Py_END_ALLOW_THREADS
     if (written_size != size) {
         return false;

@@ -95,6 +95,23 @@ bool to_integer(PyObject *object, int64_t *number)
     return overflow == 0;
 }
 
+/* Get the descriptor of an OpenSegment, and the byte of that file at which a position of the segment is. */
+bool locate_in_file(PyObject *open_segment, uint64_t position, int *fd, int64_t *file_offset)
+{
+    int64_t descriptor;
+    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_FD), &descriptor)) {
+        return false;
+    }
+    int64_t segment_start;
+    if (!to_integer(PyTuple_GetItem(open_segment, OPEN_SEGMENT_START), &segment_start)) {
+        return false;
+    }
+
+    *fd = (int)descriptor;
+    *file_offset = segment_start + byte_in_segment(position);
+    return true;
+}
+
 /* Point `slice` into a bytes object, or at NULL for None. Declines any other type. */
 bool to_slice(PyObject *object, Slice *slice)
 {

@@ -867,7 +867,7 @@ class Committer:
             if topic is not None and topic.has_append_rules:
                 self._apply_rules(operation, topic, append, base_offset, position)
 
-            # Build a frame and a row for each part.
+            # Each part becomes a frame in the journal, and a row in the index.
             offset = base_offset
             for part in parts:
                 # Unpacking the batch is cheaper than reading four attributes.

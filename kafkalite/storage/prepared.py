@@ -3,7 +3,7 @@
 Only a topic with a key index or a limit on old timestamps needs any, and scheduled records. Code under WRITE decodes a
 batch itself if it is small, or if the topic's settings have changed in the meantime.
 
-A lookup by key reads a whole batch for one record. So a large native batch for a topic with a key index is stored as
+A lookup by key reads its record's whole batch. So a large native batch for a topic with a key index is stored as
 small *parts*, whoever has written it. A batch in Kafka's format stays as it is, so that a fetch need not convert it.
 """
 

@@ -1,4 +1,4 @@
-"""Splitting a batch by size: to fit a server's limit, or because a lookup by key reads a whole batch for one record."""
+"""Splitting a batch by size: to fit a server's limit, or so that a lookup by key has little to read and decode."""
 
 from bisect import bisect_right
 from collections.abc import Iterator

@@ -472,7 +472,7 @@ def compacted(
 ) -> Iterator[Copy]:
     """Yield copies for what is left of a log's batches, except for unchanged ones."""
     if has_index:
-        max_bytes = min(max_bytes, LOOKUP_BATCH_BYTES)  # A lookup by key reads a whole batch for one record.
+        max_bytes = min(max_bytes, LOOKUP_BATCH_BYTES)  # A lookup by key reads its record's whole batch.
     merge = Merge(log_id, max_bytes, has_index)
     for retained_batch in retained_batches:
         if not merge.accepts(retained_batch):

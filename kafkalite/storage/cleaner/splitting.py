@@ -1,6 +1,6 @@
 """Splitting: replaces each large batch of a log with a key index by small copies, in one commit.
 
-A lookup by key reads a whole batch for one record. Commits store small batches in such a log (`storage.prepared`), so
+A lookup by key reads its record's whole batch. Commits store small batches in such a log (`storage.prepared`), so
 large ones are those from before it had its key index, and those that a repartition or a compaction has written.
 `LogTotals.large_from` says where they begin. These batches stay as they are:
 

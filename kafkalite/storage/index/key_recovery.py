@@ -211,7 +211,7 @@ def _entry_bounds(ranges: Iterable[OffsetRange]) -> list[int]:
 
 
 def _read_rows(transaction: lmdb.Transaction, prefix: bytes, start_key: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the next rows of a log in one table. Unlike `index.rows`, this runs no Python code for each."""
+    """Return the next rows of a log in one table. Unlike `index.rows`, this runs no Python code per row."""
     cursor = transaction.cursor()
     if not cursor.set_range(start_key):
         return []

@@ -26,7 +26,7 @@ also has a *link* to the end of the last one that remains. `Header.previous` is 
 
 import sys
 from collections.abc import Collection, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from weakref import WeakValueDictionary, ref
 
 from kafkalite import interrupts
@@ -53,6 +53,8 @@ COARSE_TICK_NS: Final = 2_000_000_000
 """Like `TICK_NS`, for file systems that store whole seconds."""
 _SECOND_NS: Final = 1_000_000_000
 HOW_TO_RECOVER: Final = "close the store in all processes, then restore a backup, or run `kafkalite repair`"
+
+_Cache = TypeVar("_Cache", bound=dict[int, Any])
 
 
 class _Map(NamedTuple):
@@ -573,8 +575,7 @@ def _make_room(size: int) -> None:
     The oldest map of the journal with the most maps goes first. Each journal keeps its newest map, unless address space
     is short.
     """
-    referents = [reference() for reference in _all_maps.valuerefs()]
-    caches = [maps for maps in referents if maps is not None]
+    caches = _live_caches(_all_maps)
     address_space = disk.address_space_limit() or sys.maxsize
     max_bytes = address_space // ADDRESS_SPACE_SHARE - size
 
@@ -586,20 +587,26 @@ def _make_room(size: int) -> None:
             if not has_too_many_maps:
                 return
 
-        numbers = list(largest_cache)
-        if numbers:  # Another thread may have closed that journal meanwhile.
-            largest_cache.pop(numbers[0], None)
+        _drop_oldest(largest_cache)
 
 
 def _make_room_for_lookup_file() -> None:
-    """Close files until there is room for one more. The oldest file of the journal with the most goes first."""
-    referents = [reference() for reference in _all_lookup_files.valuerefs()]
-    caches = [files for files in referents if files is not None]
+    """Close files until there is room for one more, beginning with the journal that has the most open files."""
+    caches = _live_caches(_all_lookup_files)
     while sum(map(len, caches)) >= MAX_LOOKUP_FILES:
-        largest_cache = max(caches, key=len)
-        numbers = list(largest_cache)
-        if numbers:  # Another thread may have closed that journal meanwhile.
-            largest_cache.pop(numbers[0], None)
+        _drop_oldest(max(caches, key=len))
+
+
+def _live_caches(registry: WeakValueDictionary[int, _Cache]) -> list[_Cache]:
+    """Return the caches of all journals. Unlike `registry.values()`, this works while another thread adds one."""
+    referents = [reference() for reference in registry.valuerefs()]
+    return [cache for cache in referents if cache is not None]
+
+
+def _drop_oldest(cache: dict[int, Any]) -> None:
+    numbers = list(cache)
+    if numbers:  # Another thread may have closed that journal meanwhile.
+        cache.pop(numbers[0], None)
 
 
 def _mapped_bytes(maps: _Maps) -> int:
