@@ -287,6 +287,7 @@ def test_closing_completes_the_renewal_after_a_purge(path: Path) -> None:
     assert b"an erased key" not in resolve(path).checkpoint.read_bytes()
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("cleaning", ["delete_key", "compaction", "retention", "delete_topic"])
 def test_recovery_after_a_cleaning_does_not_cost_more_with_more_records(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries, cleaning: str
