@@ -187,6 +187,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell's background job ignores SIGINT. Child processes would inherit that, so no test could send them Ctrl-C.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    # `nohup` does the same with SIGHUP. Unlike `SIG_IGN`, a handler that does nothing is not inherited by programs.
+    if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
     isolate_from_the_shell()
     lock_order.install()
 
