@@ -54,17 +54,19 @@ def metered() -> Iterator[Measure]:
     current: Cost | None = None
 
     def on_call(frame: FrameType, _event: str, _argument: object) -> Any:
-        if current is None or not frame.f_code.co_filename.startswith(PACKAGE):
+        cost = current  # Another thread may end the measurement at any moment.
+        if cost is None or not frame.f_code.co_filename.startswith(PACKAGE):
             return None
-        current.calls += 1
-        current.called[frame.f_code.co_qualname] += 1
+        cost.calls += 1
+        cost.called[frame.f_code.co_qualname] += 1
         if frame.f_code in SCANS:
-            current.rows += 1
+            cost.rows += 1
         return on_line
 
     def on_line(frame: FrameType, event: str, _argument: object) -> Any:
-        if current is not None and event == "line":
-            current.by_function[frame.f_code] += 1
+        cost = current
+        if cost is not None and event == "line":
+            cost.by_function[frame.f_code] += 1
         return on_line
 
     def measure(operation: Callable[[], object]) -> Cost:

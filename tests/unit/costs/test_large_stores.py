@@ -17,6 +17,7 @@ from tests.conftest import OpenStore
 from tests.kit import large_store
 from tests.kit.cost import Cost, Measure, assert_flat, metered
 from tests.kit.large_store import FILLERS, OPERATIONS, Operation
+from tests.kit.manual_clock import until
 from tests.kit.table import check_each
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.security.permissions_kit import request_of
@@ -33,7 +34,10 @@ def assert_all_flat(measure: Measure, store: Store, user: Store, operations: Map
     """Compare the costs of operations on `user` before and after `store` has grown."""
 
     def cost(name: str) -> Cost:
-        return measure(operations[name](user))
+        operation = operations[name](user)
+        # A cleaning that earlier writes have started would be counted too, and may outlast all tries.
+        until(lambda: not engine_of(store).locks.is_cleaning())
+        return measure(operation)
 
     def check(name: str) -> None:
         costs = []
