@@ -37,7 +37,7 @@ path, what = sys.argv[1:3]
 with kafkalite.connect(":memory:") as warm:  # all that is imported late: nobody may not read where Python lies
     warm.topic("t").append(b"v")
     list(warm.topic("t").read())
-import grp, shlex
+import grp, logging, shlex
 if what == "command":
     command("consume", path + "-missing", "t")
 nobody = pwd.getpwnam("nobody")
