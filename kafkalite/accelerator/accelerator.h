@@ -174,6 +174,10 @@ bool frame_chain(const uint8_t *header, const uint8_t *prefix, uint64_t digest, 
 /* kafka_v2.c */
 bool is_utf8(const unsigned char *text, int64_t length);
 
+/* objects.c */
+bool to_integer(PyObject *object, int64_t *number);
+bool locate_in_file(PyObject *open_segment, uint64_t position, int *fd, int64_t *file_offset);
+
 /* positions.c */
 volatile uint64_t *flush_words(PyObject *view);
 bool read_flushed(PyObject *view, Flushed *flushed);

@@ -60,8 +60,6 @@ PyObject *get_attribute(Commit *commit, PyObject *object, PyObject *name);
 bool set_attribute(PyObject *object, PyObject *name, PyObject *value);
 PyObject *call_method(Commit *commit, PyObject *object, PyObject *name);
 void call_finally(PyObject *object, PyObject *name, PyObject *argument);
-bool to_integer(PyObject *object, int64_t *number);
-bool locate_in_file(PyObject *open_segment, uint64_t position, int *fd, int64_t *file_offset);
 bool to_slice(PyObject *object, Slice *slice);
 bool get_integer(Commit *commit, PyObject *object, PyObject *name, int64_t *number);
 bool read_clock(Commit *commit, PyObject *name, int64_t *time_ns);

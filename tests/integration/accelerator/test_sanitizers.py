@@ -43,6 +43,17 @@ def sanitized(tmp_path_factory: pytest.TempPathFactory) -> Sanitized:
     return run
 
 
+@pytest.mark.gate
+def test_the_sources_compile_without_warnings() -> None:
+    """A newer compiler turns some warnings into errors, and an installation then silently lacks the optional module."""
+    flags = ["-fsyntax-only", "-Wall", "-Wextra", "-isystem", sysconfig.get_path("include")]
+    sources = Path(accelerator.__file__).parent.glob("*.c")
+
+    compiler = subprocess.run(["gcc", *flags, *sources], capture_output=True, text=True, check=True)
+
+    assert compiler.stderr == ""
+
+
 @pytest.mark.parametrize("count", [500, pytest.param(10_000, marks=pytest.mark.release)])
 def test_commits_are_memory_safe(sanitized: Sanitized, tmp_path: Path, seed: int, count: int) -> None:
     sanitized(
