@@ -246,7 +246,10 @@ def rename_into_place(staging: Place, place: Place) -> None:
         raise StoreExistsError(
             f"{place.path} was created during the backup, and a backup never overwrites anything: choose another path"
         ) from error
+
+    # A rename between two directories is durable only when both are flushed.
     disk.flush_directory(place.path.parent)
+    disk.flush_directory(staging.path.parent)
 
 
 # The index and the superblock

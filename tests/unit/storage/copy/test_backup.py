@@ -11,6 +11,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreExistsError, StoreFailedError
 from kafkalite.storage.journal import segment
+from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from kafkalite.system.locks import is_free_within
 from tests.kit.faults import Crash, Injector, Kind, crash, failing, no_descriptor, short_then
@@ -117,6 +118,23 @@ def test_backup_preallocates_space_like_its_source(path: Path, tmp_path: Path) -
     assert after_copying[0] == "preallocate"
     with kafkalite.connect(tmp_path / "copy.klite") as made:
         assert made.check().ok
+
+
+@target_layout
+def test_both_directories_of_the_rename_are_flushed(path: Path, target: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    flushed_after_rename = set()
+    flush_directory = disk.flush_directory
+
+    def record_flush(directory: Path, fd: int | None = None) -> None:
+        if target.exists():
+            flushed_after_rename.add(directory)
+        flush_directory(directory, fd)
+
+    with kafkalite.connect(path) as store:
+        monkeypatch.setattr(disk, "flush_directory", record_flush)
+        store.backup(target)
+
+    assert flushed_after_rename >= {target.parent, resolve(target).staging}
 
 
 # What is appended and not flushed yet
