@@ -4,8 +4,8 @@ The superblock and the locks decide this, under RECOVER, before LMDB is opened:
 
     others have it open                       join them; nothing is rebuilt under them
     alone, sealed, everything matches         trust the index
-    alone, open, same boot, mount and inodes  a process crashed: trust the index; records after its tail were never
-                                              acknowledged
+    alone, open, same boot, mount and inodes  a process crashed: trust the index if the journal has its last commit;
+                                              records after that were never acknowledged
     alone, anything else                      rebuild the index from the journal
     nothing there                             create the store; the superblock is written last
 
@@ -703,7 +703,28 @@ def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bo
 
     # A replica's index may lag its journal.
     is_replica = block.copy != 0
-    return is_replica or not _is_journal_ahead(place, block, *end)
+    if is_replica:
+        return True
+    return _has_last_commit(place, block, JournalEnd(*end)) and not _is_journal_ahead(place, block, *end)
+
+
+def _has_last_commit(place: Place, block: Superblock, end: JournalEnd) -> bool:
+    """Return whether the journal has the commit with which an index ends.
+
+    An archive of a running store has files of different moments, and extracting it may give them their old inodes.
+
+    Raises `CorruptRecordError` if the commit's whole segment is missing. Damage looks the same, and a rebuild would
+    drop that segment's records in silence.
+    """
+    try:
+        with place.journal(block.store_id) as journal:
+            return journal.has_end(end)
+    except CorruptRecordError as error:
+        raise CorruptRecordError(
+            f"the index of {place.path} ends in segment {segment.number_of(end.position)}, which is missing or "
+            "damaged, as in a copy of a running store: restore a backup, or keep the intact records with "
+            "`kafkalite repair`"
+        ) from error
 
 
 def _is_cache_kept(fd: int, block: Superblock) -> bool:

@@ -691,6 +691,17 @@ def find(data: bytes | memoryview, pattern: bytes, start: int) -> int:
     return index - padding
 
 
+def find_backward(view: memoryview, pattern: bytes, end: int) -> Iterator[int]:
+    """Yield the indexes of a pattern in a view from `map_read_only`, from the last one before `end` to the first."""
+    # A view has no `rfind`, so its map is searched. That may begin before the view.
+    file_map = map_of(view)
+    padding = len(file_map) - len(view)
+
+    index = padding + end
+    while (index := file_map.rfind(pattern, padding, index)) >= 0:
+        yield index - padding
+
+
 def map_shared(fd: int, size: int) -> Map:
     """Return a writable map that is shared between processes."""
     with translated("cannot map the shared page"):

@@ -493,6 +493,24 @@ class Journal:
             previous = next_frame.chain
             byte = segment.byte_of(next_frame.end)
 
+    def has_end(self, end: JournalEnd) -> bool:
+        """Return whether a valid frame or a segment's header ends there. Raises `CorruptRecordError`.
+
+        The search goes backward, so it costs only the last frame if the answer is yes.
+        """
+        number = segment.number_of(end.position)
+        header = self.header(number)
+        if end.position == header.start:
+            return end.chain == header.checksum
+
+        data = self._segment_data(end.position)
+        for byte in disk.find_backward(data, frame.MAGIC, segment.byte_of(end.position)):
+            # A value may contain the magic too, but never passes for a frame.
+            last_frame = frame.decode(data, byte, segment.position_of(number, byte))
+            if last_frame is not None:
+                return (last_frame.end, last_frame.chain) == end
+        return False
+
     def search(self, start: int) -> Iterator[Frame]:
         """Yield every valid frame of a segment from `start` on, whatever lies between."""
         number = segment.number_of(start)

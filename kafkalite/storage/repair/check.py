@@ -147,8 +147,11 @@ def index_problems(place: Place, superblock: Superblock) -> list[str]:
     if not place.index.exists():
         return ["the index is missing"]
     with disk.opened(place.file, write=False) as fd:
-        if not is_trusted(place, fd, superblock):
-            return ["the index belongs to another store, or to an earlier state of this one"]
+        try:
+            if not is_trusted(place, fd, superblock):
+                return ["the index belongs to another store, or to another state of this one"]
+        except CorruptRecordError as error:
+            return [str(error)]
 
     try:
         command = [*helper_command(__name__), str(place.path)]
