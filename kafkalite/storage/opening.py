@@ -751,8 +751,8 @@ def _is_journal_ahead(place: Place, block: Superblock, tail: int, chain: int) ->
 def _digest(path: Path) -> int:
     """Return a hash that changes with an index, which has no checksums of its own.
 
-    A large index would take too long to read on every opening, so its size and modification time stand for it. The time
-    of its last change of status does not count, because a change of owner sets that.
+    A large index would take too long to read on every opening, so only its size and modification time are hashed. The
+    status change time (ctime) is omitted, because `chown` updates it.
     """
     with disk.opened(path, write=False) as fd:
         size = disk.file_size(fd)

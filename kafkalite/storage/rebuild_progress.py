@@ -1,4 +1,4 @@
-"""Tells the user about a rebuild of the index, which can take minutes, and keeps other processes waiting for it.
+"""Reports the progress of an index rebuild to the user, and to other processes, which wait while it advances.
 
 A rebuild reports its phases to a `RebuildProgress`. That logs the reason at INFO, and the progress as warnings once the
 rebuild has taken a few seconds. It also advances a counter in the shared page. Other processes wait for RECOVER, the
@@ -55,7 +55,7 @@ class RebuildProgress:
             log().info("%s", message)
 
     def report(self, phase: str, done: int, total: int) -> None:
-        """Record the progress of a phase. This is cheap enough to be called for each batch."""
+        """Record the progress of a phase. This is cheap enough to call once per batch."""
         self._status = (phase, min(100, 100 * done // max(total, 1)))
         self.step()
 

@@ -16,7 +16,7 @@ journal up to its tail. Recovery does not need it: if it is missing, damaged or 
 reads the whole journal.
 
 Recovery locates the checkpoint's last commit in the journal, by position and chain, and derives the rest from the
-frames after it. The cleaner neither updates a checkpoint nor keeps anything for it, because those frames record what
+frames after it. The cleaner need not update a checkpoint or retain segments, because those frames record what
 it did. If it has freed the segment with that commit, origin and era prove instead that the checkpoint belongs to this
 journal: a copy of a store has another inode, and a restored one begins another era.
 
@@ -25,7 +25,7 @@ been wrong when it was copied.
 
 Checkpoints are spaced by the *work* that recovery would have, which every commit adds to `Positions.work`. Its unit is
 the time to put one record into a key index, 4 to 10 µs. The larger the index, the more work may accumulate, because
-otherwise the checkpoints of a growing store would cost ever more for each record.
+otherwise the cost of checkpoints per record would grow with the store.
 
 The copy does not hold `Index.reading`, which would block this process's flushes. Closing the index and resizing its map
 must not happen during an open transaction, so they also acquire `Index.copying`, after `reading`.

@@ -609,7 +609,7 @@ def _make_room(size: int) -> None:
 
 
 def _make_room_for_lookup_file() -> None:
-    """Close files until there is room for one more, beginning with the journal that has the most open files."""
+    """Close files until fewer than `MAX_LOOKUP_FILES` are open. The largest cache loses its oldest file first."""
     caches = _live_caches(_all_lookup_files)
     while sum(map(len, caches)) >= MAX_LOOKUP_FILES:
         _drop_oldest(max(caches, key=len))
