@@ -811,6 +811,10 @@ class Backend(Protocol):
         """Whether calls wait for the network."""
 
     @property
+    def has_created_store(self) -> bool:
+        """Whether this process found nothing at the user's path, and has created the store there."""
+
+    @property
     def keeps_transactions_open(self) -> bool:
         """Whether a process that dies during a commit leaves its transaction open, as on Apache Kafka."""
 

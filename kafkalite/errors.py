@@ -485,8 +485,8 @@ class StorePermissionError(OperationalError, PermissionError):
 class StoreLocationError(OperationalError, OSError):
     """The store cannot be used safely in this location.
 
-    For example, it is on a network file system, one of its files is a link, or a container has mounted only its main
-    file instead of the directory that contains it.
+    For example, its parent directory does not exist, it is on a network file system, one of its files is a link, or a
+    container has mounted only its main file instead of the directory that contains it.
     """
 
     fix = (

@@ -39,7 +39,7 @@ def connect(
         durability: With "commit", the default for a new store, records are on disk before they are acknowledged or
             visible. With "interval", a process crash loses nothing, and a power failure loses at most the last
             `flush_interval_ms`. With "none", the store is flushed on close. `None` accepts the store's setting.
-        create: Whether to create the file or directory if it does not exist, along with any missing parent directories.
+        create: Whether to create the store if it does not exist. Its parent directory must exist, as for `sqlite3`.
         read_only: Whether to reject writes through this handle. Ignored for ":memory:". A store that this user
             may only read is opened that way in any case. One with several hard links can only be opened that way.
         config: Store settings by their dotted Kafka names. For `kafka://`, the connection settings instead, such as
@@ -56,7 +56,7 @@ def connect(
         StoreSettingsError: A setting differs from the existing store's.
         StorePermissionError: The store's files are not accessible.
         StoreVersionError: The store was written in a newer format.
-        StoreLocationError: The location is unsafe, for example a network file system.
+        StoreLocationError: The parent directory is missing, or the location is unsafe, such as a network file system.
         CorruptRecordError: The journal is damaged.
         ConfigError: A setting is unknown or invalid.
         KafkaTimeoutError: No broker could be reached.

@@ -100,6 +100,7 @@ class LocalBackend:
         self.admin = LocalAdmin(engine)
         self._read_only = read_only
         self.is_private = is_private
+        self.has_created_store = engine.has_created_store and not is_private
         self._pid = disk.process_id()
         self._id_claims: Recent[str, TransactionalIdClaim] = Recent(MAX_UNUSED_CLAIMS)
         """This handle's claims of transactional ids. Its producers share one until another handle claims the id."""

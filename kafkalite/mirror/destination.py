@@ -46,7 +46,6 @@ def create_private(target: str | os.PathLike[str]) -> None:
 
     path = Path(text)
     with interrupts.suppress(OSError):  # `connect` explains what is wrong with the path.
-        path.parent.mkdir(parents=True, exist_ok=True)
         if path.suffix and not text.endswith(("/", os.sep)):
             path.touch(0o600, exist_ok=False)
         else:

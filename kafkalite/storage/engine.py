@@ -126,6 +126,7 @@ class Engine:
 
     def __init__(self, place: Place, opened: opening.Opened) -> None:
         self.place = place
+        self.has_created_store = opened.is_new
         self.users = 0
         """The number of open handles. The last one to close also closes the engine."""
         self.is_open = True

@@ -116,6 +116,8 @@ class Opened(NamedTuple):
     run: Path | None
     """The directory `run/`; None if this user may not write to the store."""
     superblock: Superblock
+    is_new: bool = False
+    """Whether this opening has created the store."""
 
     @property
     def is_read_only(self) -> bool:
@@ -223,11 +225,8 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
     elif not create:
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path, or open it with create=True")
     else:
-        new_directories = [path for path in (place.directory, *place.directory.parents) if not path.exists()]
+        _check_parent(place)
         disk.make_directory(place.directory)
-        # A new directory is durable once its parent is flushed. `_create` does that for the innermost one.
-        for directory in new_directories[1:]:
-            disk.flush_directory(directory.parent)
 
     linked_file = unwritable.linked_file(place)
     if linked_file and not read_only:
@@ -235,6 +234,16 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
 
     writable = not read_only or (disk.may_write(place.file) and not linked_file)
     return disk.open_file(place.file, write=writable, create=create and writable, mode=NEW_STORE_MODE)
+
+
+def _check_parent(place: Place) -> None:
+    """Refuse to create the directory above a store: it may be misspelled, or a volume that is not mounted."""
+    parent = place.path.parent
+    if not parent.exists():
+        raise StoreLocationError(
+            f"cannot create the store {place.path}, because there is no directory {parent}: check the path, or create "
+            "that directory first"
+        )
 
 
 def _check_is_store_file(place: Place) -> None:
@@ -272,6 +281,7 @@ def _open_locked(
     stays_sealed = block is not None and block.is_sealed
 
     index_directory.remove_unusable_files(place, access)
+    is_new = block is None
     if block is None:
         assert settings is not None
         block = _create(place, fd, settings)
@@ -321,7 +331,7 @@ def _open_locked(
     journal = _open_journal(place, fd, open_block, page)
 
     locks.open.share()
-    return Opened(fd, locks, environment, journal, page, place.run, open_block)
+    return Opened(fd, locks, environment, journal, page, place.run, open_block, is_new)
 
 
 def _claim_mount(place: Place, fd: int, undo: contextlib.ExitStack) -> None:

@@ -27,7 +27,7 @@ from kafkalite.api.handle import refusing_writes
 from kafkalite.config import ConfigMapping, without_login
 from kafkalite.errors import ConfigError
 from kafkalite.habits import AnswersHabits
-from kafkalite.log import has_handlers, plural, warn_visibly
+from kafkalite.log import has_handlers, plural
 from kafkalite.noop import do_nothing
 from kafkalite.tasks.connection import Connection
 from kafkalite.tasks.context import TaskContext
@@ -278,7 +278,6 @@ class Tasks(metaclass=AnswersHabits):
 
         location = _without_password(self._connection.location)
         logger.info("using the store %s; the application defines %s", location, plural(len(self._tasks), "task"))
-        self._warn_of_new_store()
         return pool.run(
             self.task_store,
             start_worker,
@@ -295,14 +294,6 @@ class Tasks(metaclass=AnswersHabits):
             max_crashes=self._limits.max_lost_workers,
             stopper=self._stopper,
         )
-
-    def _warn_of_new_store(self) -> None:
-        """Warn if a pool may have the wrong store: a relative path names another one in each working directory."""
-        if self._connection.has_created_store and not self._schedules and not any(self.counts().values()):
-            warn_visibly(
-                f"the pool has created the store {self._connection.location}, which has no tasks: if your application "
-                "enqueues them in another store, pass the same absolute path to Tasks() in both"
-            )
 
     def stop(self) -> None:
         """Make `run` return once the running tasks have finished. This call does not wait for that.

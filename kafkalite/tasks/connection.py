@@ -13,15 +13,11 @@ from kafkalite.system.loop.threads import Threads
 from kafkalite.tasks.task_store import TaskStore
 
 
-def _is_path(location: str) -> bool:
-    return "://" not in location and location != ":memory:"
-
-
 class Connection:
     """Opens a `TaskStore` without a lock, which a fork could leave held. It can be pickled."""
 
     def __init__(self, location: str, config: ConfigMapping | None, prefix: str, result_ttl: timedelta) -> None:
-        if _is_path(location):
+        if "://" not in location and location != ":memory:":
             # The working directory may change. Unlike `Path`, this keeps a trailing slash, which means a directory.
             location = os.path.join(Path.cwd(), location)  # noqa: PTH118
 
@@ -31,8 +27,6 @@ class Connection:
         self.result_ttl = result_ttl
         self.is_pinned = False
         """Whether `Tasks.close` must leave it open."""
-        self.has_created_store = False
-        """Whether `open` found nothing at the store's path."""
         self._opened: dict[None, TaskStore] = {}
         """This has at most one item. `setdefault` decides which of several threads has opened the store."""
         self._threads_by_pid = defaultdict[int, Threads](Threads)
@@ -56,8 +50,6 @@ class Connection:
     def open(self) -> TaskStore:
         """Return the open store."""
         if not self._opened:
-            if _is_path(self.location) and not os.path.exists(self.location):  # noqa: PTH110  (`Path` may raise)
-                self.has_created_store = True
             with ExitStack() as close_if_unused:
                 store = close_if_unused.enter_context(connect(self.location, config=self.config))
                 tasks = TaskStore(store, self.prefix, self.result_ttl)

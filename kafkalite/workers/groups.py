@@ -102,6 +102,7 @@ class PooledConsumerGroup:
         if dead_letter is not None:
             topics.get(dead_letter)  # No producer will create this topic, so its absence is an error at once.
 
+        _warn_of_new_store(self.backend, subscription.names(topics.names))
         awaited_names = subscription.serdes if until is None else ()
         if not wait_for_topics(awaited_names, topics.get, must_stop):
             return False
@@ -176,6 +177,7 @@ class PooledShareGroup:
 
     def prepare(self, _workers: int, until: object, _must_stop: Callable[[], bool]) -> bool:
         """Find the ends."""
+        _warn_of_new_store(self.backend, [source.topic.name for source in self._config.sources])
         if until == "end":
             _wait_for_due_records(self.backend, [source.topic for source in self._config.sources])
             self.laps = self._group._laps(self._member)
@@ -411,6 +413,25 @@ def _refuse_entered(group: AnyGroup, *, is_entered: bool) -> None:
             f"group {group.group_id!r} is already in use in a `with` block: run() starts members of its own, so call "
             "it outside `with`"
         )
+
+
+def _warn_of_new_store(backend: Backend, topic_names: Iterable[str]) -> None:
+    """Warn if a pool may have the wrong store: a relative path names another one in each working directory."""
+    if not backend.has_created_store:
+        return
+
+    topics = backend.topics
+    for name in set(topic_names).intersection(topics.names()):
+        topic = topics.get(name)
+        bounds = topics.bounds(topic, range(topic.partition_count))
+        if any(end > 0 for _, end in bounds.values()) or topics.scheduled_count(topic):
+            return
+
+    _log.warning(
+        "this process has created the store %s, and the pool finds no work in it: if your application writes to "
+        "another store, use the same absolute path in both",
+        backend.location,
+    )
 
 
 def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> None:

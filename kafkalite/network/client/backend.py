@@ -90,6 +90,7 @@ class RemoteBackend:
     """A `Backend` on a Kafka cluster. That may be a kafkalite server or a replicated store."""
 
     is_remote = True
+    has_created_store = False
     try_lookup = None
 
     def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, opener: Callable[[], Backend]) -> None:

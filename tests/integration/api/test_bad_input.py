@@ -85,7 +85,7 @@ def test_a_store_that_may_not_even_be_read_is_refused(open_to_all: Path, name: s
 
 
 @pytest.mark.needs("root", "nobody")
-@pytest.mark.parametrize("name", ["new.klite", "new", "deep/new.klite"])
+@pytest.mark.parametrize("name", ["new.klite", "new"])
 def test_store_is_not_created_in_an_unwritable_directory(open_to_all: Path, name: str) -> None:
     (refused,) = as_nobody(open_to_all / name)
     assert refused.startswith("error StorePermissionError"), refused

@@ -59,6 +59,7 @@ def test_a_file_without_its_directory_cannot_be_shared(start: Start, tmp_path: P
 
 
 def test_an_overlay_over_a_store_that_is_open(start: Start, path: Path) -> None:
+    (path.parent / "lower").mkdir()
     with kafkalite.connect(path.parent / "lower" / path.name):
         [outcome] = start("append", setup=MOUNT_OVERLAY, env={"STORE": f"merged/{path.name}"}).succeed()
 
@@ -68,6 +69,7 @@ def test_an_overlay_over_a_store_that_is_open(start: Start, path: Path) -> None:
 
 
 def test_a_closed_store_in_an_image_is_usable_also_after_a_kill(start: Start, path: Path) -> None:
+    (path.parent / "lower").mkdir()
     kafkalite.connect(path.parent / "lower" / path.name).close()
     env = {"STORE": f"merged/{path.name}"}
     with start("follow", setup=MOUNT_OVERLAY, env=env) as killed:

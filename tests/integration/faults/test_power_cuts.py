@@ -86,16 +86,6 @@ def test_a_power_cut_after_a_purge_brings_nothing_back(workshop: Path, layout: s
         assert [name for name, (_, data) in simulated_disk.cut(fate).files.items() if b"GONE" in data] == []
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("layout", ["a/b/c/s.klite", "a/b/s"])
-def test_power_cut_during_creation_in_new_directories(workshop: Path, layout: str, seed: int) -> None:
-    """Each of them is a name that has to be on the disk."""
-    recording = told("topics", layout, "commit", workshop)
-    judge = RecoveryChecker(f"creation {layout}", workshop / "place")
-    judge.judge_all(recording, cuts(recording, seed, torn_fates=8))
-    assert judge.complaints == []
-
-
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_creation_restarts_after_a_power_cut(workshop: Path, layout: str) -> None:
     """Also where its one write of the superblock was torn, and where some names are there and others not."""

@@ -18,6 +18,7 @@ def test_a_name_that_windows_would_change_is_refused_there(tmp_path: Path, name:
             kafkalite.connect(target)
         assert not list(tmp_path.iterdir())
     else:
+        Path(target).parent.mkdir(exist_ok=True)
         kafkalite.connect(target).close()
         assert Path(target).exists()
 
@@ -25,7 +26,10 @@ def test_a_name_that_windows_would_change_is_refused_there(tmp_path: Path, name:
 @pytest.mark.needs("proc")  # other platforms have no such names
 @pytest.mark.parametrize("name", [b"caf\xe9/s.klite", b"caf\xe9.klite", b"caf\xe9"])
 def test_a_path_need_not_be_utf_8(tmp_path: Path, name: bytes) -> None:
-    with kafkalite.connect(tmp_path / os.fsdecode(name)) as store:
+    path = tmp_path / os.fsdecode(name)
+    path.parent.mkdir(exist_ok=True)
+
+    with kafkalite.connect(path) as store:
         store.topic("t").append(b"x")
         assert store.check().ok
         store.backup(tmp_path / os.fsdecode(b"\xff" + name))

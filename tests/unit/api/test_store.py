@@ -72,7 +72,7 @@ def test_a_path_with_a_suffix_is_a_single_file(open_store: OpenStore, tmp_path: 
     assert (tmp_path / name).is_file()
 
 
-@pytest.mark.parametrize("name", ["shop", "shop/", "shop.klite/", "deep/er/shop"])
+@pytest.mark.parametrize("name", ["shop", "shop/", "shop.klite/"])
 def test_a_path_without_suffix_or_with_a_separator_at_its_end_is_a_directory(
     open_store: OpenStore, tmp_path: Path, name: str
 ) -> None:

@@ -253,7 +253,9 @@ def test_a_server_that_overwrites_is_refused_at_startup(
 def test_a_put_of_the_previous_process_lands_at_any_later_request(tmp_path: Path, manual_clock: ManualClock) -> None:
     """The puts are those of commits, and of a generation's beginning, snapshot and completion."""
     for timed_out, landing in [(0, "put log"), (1, "put log"), (2, "put log"), (3, "put log"), (3, "put gen")]:
-        with kafkalite.connect(tmp_path / f"{timed_out} {landing}" / "shop.klite") as store:
+        directory = tmp_path / f"{timed_out} {landing}"
+        directory.mkdir()
+        with kafkalite.connect(directory / "shop.klite") as store:
             upload(site := Site(store, store.path.parent))
             manual_clock.jump(2 * DAY)
             land = _time_out(site, timed_out)

@@ -89,10 +89,14 @@ def test_unfinished_store_is_not_found_without_create(path: Path) -> None:
         kafkalite.connect(path, create=False)
 
 
-def test_missing_directories_are_made(tmp_path: Path) -> None:
-    for target in (tmp_path / "a" / "b" / "s.klite", tmp_path / "c" / "d"):
-        with kafkalite.connect(target) as store:
-            assert store.check().ok
+@pytest.mark.parametrize("name", ["shop.klite", "shop", "shop.d/"])
+def test_a_missing_parent_directory_is_an_error(tmp_path: Path, name: str) -> None:
+    parent = tmp_path / "unmounted"
+
+    with pytest.raises(StoreLocationError, match="unmounted"):
+        kafkalite.connect(f"{parent}/{name}")
+
+    assert not parent.exists()
 
 
 def test_a_new_store_takes_at_most_two_mebibytes(path: Path) -> None:

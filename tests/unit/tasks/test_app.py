@@ -8,7 +8,6 @@ import sqlite3
 import threading
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -517,27 +516,3 @@ def test_a_field_that_arrives_under_another_name_is_not_dropped(app: Tasks) -> N
     new_app.run_due()
 
     assert new_app.get_result(result.id).get(0) == (Renamed(years=3), {1.0: "a"})
-
-
-def ship() -> None:
-    """No pool of these tests runs this task."""
-
-
-@pytest.mark.parametrize("situation", ["new", "existing", "enqueued"])
-def test_a_pool_warns_only_of_an_empty_store_that_it_has_created(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, situation: str
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("kafkalite.tasks.pool.run", lambda *_, **__: [])
-    monkeypatch.setattr(Tasks, "_import_path", lambda *_: ("shop", "app"))
-    if situation == "existing":
-        kafkalite.connect("jobs.klite").close()
-
-    with closing(Tasks("jobs.klite")) as app:
-        task = app.task(ship)
-        if situation == "enqueued":
-            task.enqueue()
-        app.run(burst=True)
-
-    has_warned = f"created the store {Path.cwd() / 'jobs.klite'}" in caplog.text
-    assert has_warned == (situation == "new")
