@@ -228,7 +228,8 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         Args:
             topics: Topic handles or names. A topic passed by name has `bytes` keys and values.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
+                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
                 select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves

@@ -428,7 +428,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
                 only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
                 transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
+                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
                 select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
@@ -477,7 +478,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
                 only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
                 transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
+                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
                 select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves

@@ -120,12 +120,13 @@ def resolve_range(
     topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
 ) -> list[Range]:
     """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`."""
-    # A mapping selects the partitions to read. With a plain offset as `until`, all of them are kept for now, so that
-    # `_resolve_position` refuses that offset if there are several.
-    if isinstance(start, Mapping) and type(until) is not int:
-        partitions = [partition for partition in partitions if partition in start]
+    # Only two mappings select partitions. Saved offsets alone must not, because they lack those that were empty.
+    if isinstance(start, Mapping) and isinstance(until, Mapping):
+        partitions = [partition for partition in partitions if partition in start or partition in until]
     bounds = topics.stable_bounds(topic, partitions)
     starts = _resolve_position(topics, topic, bounds, start, "start")
+    if len(starts) < len(bounds):
+        starts = {partition: starts.get(partition, log_start) for partition, (log_start, _) in bounds.items()}
 
     # A partition is read to its current end, unless `until` has another offset for it. With None, it has no end.
     ends: dict[int, int] = {}

@@ -784,7 +784,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                 only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
                 transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
+                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
                 select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
@@ -823,7 +824,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
                 only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
                 transaction, a read to the "end" includes the records that the transaction has sent with this key.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
+                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
                 select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
@@ -963,7 +965,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         partitions = range(state.partition_count) if partition is None else [partition]
         ranges = resolve_range(state, partitions, start, until, self._backend.topics)
-        follows_new_partitions = until is None and partition is None and not isinstance(start, Mapping)
+        follows_new_partitions = until is None and partition is None
         return Source(state, self.key_serde, self.value_serde, ranges, follows_new_partitions, raw_key)
 
     def to_arrow(self, *, start: Position = "earliest", until: Until = "end") -> "pa.RecordBatchReader":
@@ -971,7 +973,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         Args:
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset (other partitions are not read), an aware `datetime`, or a `timedelta` before now.
+                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
+                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
                 select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
@@ -1208,8 +1211,6 @@ def _sent_since(start: Position, records: list[Fetched]) -> list[Fetched]:
     """Return those of a transaction's own records that a read from `start` includes. They follow every offset."""
     if start == "latest":
         return []
-    if isinstance(start, Mapping):
-        return [record for record in records if record.partition in start]
     if isinstance(start, datetime | timedelta):
         start_ms = timestamp_of(start, "start")
         return [record for record in records if record.columns.timestamps_ms[0] >= start_ms]

@@ -34,7 +34,6 @@ from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicS
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
-from kafkalite.model import Until
 
 RawBatch = RecordBatch[bytes, bytes | None]
 
@@ -361,8 +360,7 @@ class MirroredTopic:
             log_starts = self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
             starts = self._starts(log_starts, ends)
             try:
-                until: Until = "end" if catches_up else {number: ends[number] for number in starts}
-                yield from self._read(starts, until)
+                yield from self._read(starts, ends, catches_up=catches_up)
             except OffsetOutOfRangeError:
                 high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
                 if catches_up and self._check_bounds(high_watermarks) == log_starts:
@@ -396,13 +394,22 @@ class MirroredTopic:
             place + ": offsets %d to %d were removed from the source before they were copied", start, end - 1
         )
 
-    def _read(self, starts: Mapping[int, int], ends: Until) -> Iterator[tuple[RawBatch, int]]:
+    def _read(
+        self, starts: Mapping[int, int], ends: Mapping[int, int], *, catches_up: bool = False
+    ) -> Iterator[tuple[RawBatch, int]]:
         """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""
         if not starts:
             return
 
+        if catches_up:
+            # Only "end" moves, and it reads all partitions. So the unchanged ones start at their ends, and are ignored.
+            all_batches = self.source.batches(start={**self.source.end_offsets(), **starts}, until="end")
+            batches: Iterator[RawBatch] = (batch for batch in all_batches if batch.partition in starts)
+        else:
+            batches = self.source.batches(start=starts, until={number: ends[number] for number in starts})
+
         unchecked = {number for number, offset in starts.items() if offset < self.partitions[number].next_offset}
-        for batch in self.source.batches(start=starts, until=ends):
+        for batch in batches:
             if batch.partition in unchecked:
                 self._check_last_record(batch.partition, batch)
                 unchecked.remove(batch.partition)

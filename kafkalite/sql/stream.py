@@ -86,10 +86,16 @@ class TopicStream:
         try:
             if self._follower is None:
                 self._follower = ChunkFollower(self._raw, self.positions)
-            return self._follower.poll()
+            chunk = self._follower.poll()
         except OffsetOutOfRangeError:
             self.seek(self.positions)  # raises, unless the removed offsets had no records
             return None
+
+        if chunk is not None and max(chunk.partitions) not in self.positions:
+            # A partition was added during the poll. `seek` gives it a position, and the next poll repeats the chunk.
+            self.seek(self.positions)
+            return None
+        return chunk
 
     def poll_merged(self) -> Chunk | None:
         """Like `poll`, but interleave the partitions by timestamp, as far as reading `MAX_HELD_BYTES` ahead allows."""

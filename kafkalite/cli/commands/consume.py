@@ -222,7 +222,7 @@ def _scans(
     *,
     follow: bool,
 ) -> Iterator[ReadRange]:
-    """Yield the ranges to read, in order. With a key or a start time, each requested partition is its own range."""
+    """Yield the ranges to read, in order. Each requested partition is its own range."""
     for name, key in keys.items():
         topic = get_topic(opened, name)
         known = bounds_of(topic)
@@ -236,9 +236,7 @@ def _scans(
         bounds = {number: known[number] for number in selected}
         resolve = partial(PositionSpec.resolve, topic=topic, bounds=bounds, key=key, is_chosen=bool(partitions))
 
-        # A followed topic starts at a named position, since offsets would exclude the partitions that are added later.
-        follows_whole_topic = follow and not partitions and start.kind in ("earliest", "latest")
-        begin = start.kind if follows_whole_topic else resolve(start)
+        begin = resolve(start)
         if follow:
             finish = None
         elif until is None or until.kind == "latest":
@@ -246,7 +244,7 @@ def _scans(
         else:
             finish = resolve(until)
 
-        if partitions and (key is not None or not isinstance(begin, dict)):
+        if partitions:
             yield from (ReadRange(topic, number, begin, finish, key) for number in selected)
         else:
             yield ReadRange(topic, None, begin, finish, key)

@@ -177,7 +177,7 @@ class Schemas:
         start = max(offsets.start, self._end)
         batches: Iterable[RawBatch] = ()
         if start < offsets.stop:
-            batches = topic.batches(start={0: start}, until="end")
+            batches = topic.batches(0, start=start, until="end")
         for batch in batches:
             for key, value in zip(batch.keys, batch.values, strict=True):
                 is_schema = (decoded.entry(TOPIC, key, key, dict) or {}).get("keytype") == "SCHEMA"

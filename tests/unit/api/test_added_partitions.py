@@ -215,7 +215,7 @@ def test_threads_send_by_key_while_the_topic_grows(store: Store) -> None:
 # Followers
 
 
-@pytest.mark.parametrize("start", ["earliest", "latest", timedelta(days=1)])
+@pytest.mark.parametrize("start", ["earliest", "latest", timedelta(days=1), {0: 0}])
 def test_a_follower_of_a_whole_topic_follows_new_partitions_from_their_beginning(store: Store, start: Any) -> None:
     topic = numbered(store, partitions=2, count=2)
     following = topic.read(start=start, until=None)
@@ -229,18 +229,15 @@ def test_a_follower_of_a_whole_topic_follows_new_partitions_from_their_beginning
         assert b"c" in received
 
 
-def test_a_follower_of_one_partition_or_of_those_it_named_stays_with_them(store: Store) -> None:
+def test_a_follower_of_one_partition_stays_with_it(store: Store) -> None:
     topic = numbered(store, partitions=2, count=1)
     single = topic.read(1, until=None)
-    named = topic.read(start={0: 0}, until=None)
     assert next(single).partition == 1
-    assert next(named).partition == 0
     topic.alter(partitions=3)
     topic.append(b"new", partition=2)
     topic.append(b"next", partition=1)
     topic.append(b"next", partition=0)
     assert next(single).value == b"next"
-    assert next(named).value == b"next"
 
 
 def test_reading_to_the_end_reads_the_partitions_of_the_call(store: Store) -> None:

@@ -42,6 +42,17 @@ def test_null_and_empty_differ(store: kafkalite.Store) -> None:
     assert [(record.key, record.value) for record in raw.read()] == [(b"", None), (None, b"")]
 
 
+def test_resuming_reads_the_partitions_without_a_saved_offset(store: kafkalite.Store) -> None:
+    topic = store.topic("t", partitions=2, value=str)
+    topic.append("seen", partition=0)
+    offsets = {record.partition: record.offset + 1 for record in topic.read()}
+    topic.append_many(["deleted", "new"], partition=1)
+    topic.delete_records({1: 1})
+
+    assert [record.value for record in topic.read(start=offsets)] == ["new"]
+    assert [record.value for record in store.read([topic], start=offsets)] == ["new"]
+
+
 def test_positions(store: kafkalite.Store) -> None:
     topic = store.topic("t", partitions=2, value=str)
     fill(topic, "a", "b", "c", timestamp_ms=1_000)
@@ -53,7 +64,10 @@ def test_positions(store: kafkalite.Store) -> None:
 
     assert read() == ["a", "b", "c", "d", "x"]
     assert read(partition=0, start=1, until=3) == ["b", "c"]
-    assert read(start={0: 3}) == ["d"]  # a partition that is not named is not read
+    assert read(start={0: 3}) == ["d", "x"]
+    assert read(start={0: 3}, until={0: 4}) == ["d"]
+    assert read(start={0: 3}, until={1: 1}) == ["d", "x"]
+    assert read(partition=1, start={0: 3}) == ["x"]
     assert read(start={0: 1, 1: 0}, until={0: 2, 1: 1}) == ["b", "x"]
 
     assert read(start=datetime.fromtimestamp(5, UTC)) == ["d", "x"]

@@ -15,6 +15,8 @@ from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.tables import chunk
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.sql.persistent import Run
+from kafkalite.sql.stream import TopicStream
+from kafkalite.sql.topics import SourceTopic
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
 from tests.unit.sql.kit import catch_up
@@ -149,3 +151,25 @@ def test_a_second_run_on_the_same_store_fences_the_first(store: kafkalite.Store)
     with pytest.raises(ProducerFencedError):
         next(first)
     assert copied(store) == list(range(4))
+
+
+def test_a_partition_that_is_added_during_a_poll_is_read(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    topic = store.topic("t", cleanup_policy="compact")
+    stream = TopicStream(SourceTopic(store, "t", ()))
+    stream.seek({})
+    poll = chunk.ChunkFollower.poll
+
+    def add_and_poll(follower: chunk.ChunkFollower) -> chunk.Chunk | None:
+        if topic.partition_count == 1:
+            topic.alter(partitions=2)
+            add(store, range(1), partition=1)
+        return poll(follower)
+
+    monkeypatch.setattr(chunk.ChunkFollower, "poll", add_and_poll)
+    for _ in range(2):
+        if polled := stream.poll():
+            stream.advance(polled)
+
+    assert stream.positions == {0: 0, 1: 1}

@@ -103,7 +103,7 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
     for _ in range(120):
         start = _position(choose, log)
         until = choose.choice(["end", _position(choose, log)])
-        starts = _expected(log, start, is_start=True)
+        starts = dict.fromkeys(_expected(log, until, is_start=False), 0) | _expected(log, start, is_start=True)
         ends = _expected(log, "end", is_start=False) | _expected(log, until, is_start=False)
         expected = {
             (partition, offset) for partition, first in starts.items() for offset in range(first, ends[partition])
@@ -148,10 +148,11 @@ def test_until_at_or_before_start_is_nothing(store: Store) -> None:
     assert values(topic.read(start="latest")) == values(topic.read(start="latest", until="earliest")) == []
 
 
-def test_a_mapping_reads_only_the_partitions_that_it_names(store: Store) -> None:
+def test_two_mappings_read_only_the_partitions_that_they_name(store: Store) -> None:
     topic = numbered(store, partitions=3, count=3)
-    assert [(record.partition, record.offset) for record in topic.read(start={2: 1})] == [(2, 1), (2, 2)]
-    assert list(topic.read(start={})) == []
+    assert [(record.partition, record.offset) for record in topic.read(start={2: 1}, until={})] == [(2, 1), (2, 2)]
+    assert list(topic.read(start={}, until={})) == []
+    assert list(topic.read(start={})) == list(topic.read())
     records = topic.read(start={0: 2, 1: 0}, until={1: 1})
     assert sorted((record.partition, record.offset) for record in records) == [(0, 2), (1, 0)]
 
@@ -346,7 +347,7 @@ def test_follower_receives_existing_and_new_records(store: Store) -> None:
     late = topic.read(0, start="latest", until=None)
     topic.append_many([b"a", b"b"], partition=0)
     assert values(islice(late, 2)) == [b"a", b"b"]
-    batches = topic.batches(start={0: 3}, until=None)
+    batches = topic.batches(0, start={0: 3}, until=None)
     assert list(next(batches).values) == [b"b"]
 
 
@@ -409,7 +410,7 @@ def test_undecodable_records_raise_and_reading_continues(store: Store) -> None:
     assert last.value == 5
     assert rest == []
 
-    records = topic.read(start={1: 1})
+    records = topic.read(1, start=1)
     with pytest.raises(DeserializationError) as caught:
         next(records)
     assert caught.value.record == ("t", 1, 1, 2, b"k", b"bad", (("h", b"1"),))
