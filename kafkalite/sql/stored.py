@@ -27,8 +27,11 @@ class StoredRecords:
     def __call__(self, condition: Condition | None = None, *, repeatable: bool = False) -> Iterator[Chunk]:
         """Read the records that may satisfy a condition. With `repeatable`, later calls return the same records."""
         key = None
-        if condition is not None and self._topic.has_key_index:
-            key = condition.key(self._layout)
+        if condition is not None:
+            if condition.has_single_key():
+                self._topic.check_lookup()
+            if self._topic.has_key_index:
+                key = condition.key(self._layout)
 
         if self._topic.is_compacted:
             yield from self._read_table(key, repeatable=repeatable)

@@ -165,6 +165,10 @@ class Condition:
         text = str(expression)
         self.names = [name for name in schema.names if name in text and _uses_column(expression, schema, name)]
 
+    def has_single_key(self) -> bool:
+        """Return whether the condition requires `_key` to equal a value."""
+        return ds.get_partition_keys(self._expression).get("_key") is not None
+
     def key(self, layout: Layout) -> bytes | None:
         """Return the key that all records that satisfy the condition have, if it is certain."""
         equal: dict[str, Any] = ds.get_partition_keys(self._expression)

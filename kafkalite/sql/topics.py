@@ -57,6 +57,10 @@ class SourceTopic:
             return False
         return value_format not in ("bytes", "json")
 
+    def check_lookup(self) -> None:
+        """Raise `TopicSettingsError` if the caller's handle has another key format than the topic."""
+        recorded.check_lookup(self.name, self.key_format, recorded.format_of(self._typed.key_serde))
+
     def has_values(self) -> bool:
         """Return whether there is a record from which to infer columns."""
         batches = self.raw.batches()

@@ -77,3 +77,14 @@ def test_a_table_is_appended_in_the_formats_of_the_topic(store: kafkalite.Store)
     assert next(store.topic("orders", key=int, value=kafkalite.MSGPACK).read(key=8)).value == {"id": 8}
     with pytest.raises(TopicSettingsError, match=r"alter\(value_format='json'\)"):
         store.topic("cents").append_table(table)
+
+
+@pytest.mark.parametrize("key_index", [False, True])
+def test_a_lookup_with_another_key_format_is_refused(store: kafkalite.Store, key_index: bool) -> None:
+    store.topic("orders").alter(key_index=key_index)
+    orders = store.topic("orders", key=str)
+
+    with pytest.raises(TopicSettingsError, match=r"key_format='int'.*'str'"):
+        list(store.sql("SELECT item FROM orders WHERE _key = '7'", topics=[orders]))
+
+    assert len(list(store.sql("SELECT item FROM orders", topics=[orders]))) == 1
