@@ -11,24 +11,21 @@ A reader that finds offsets without records therefore asks where the replacement
 (`Topics.replacement_ends`), and moves its own end there. The additional offsets are a new *lap*, in which it can be
 overtaken again. Plain reads, both kinds of group and worker pools all keep their ends in `MovingEnds`.
 
-The gaps of other topics are usually transaction markers. But the cleanup policy may change during a read, so a reader
-asks about them once, at its end. For the same reason, it tests `TopicState.was_compacted`, which stays true once that
-object has had the policy "compact".
+Every gap is checked, because the cleanup policy may change during a read. The policy only decides when. In a compacted
+topic, a reader asks at once: a later answer would also cover records that were replaced after it had read them. The
+gaps of other topics are usually transaction markers, so it saves requests by asking once, at its end.
 """
 
-from bisect import bisect_left
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from heapq import heappop, heappush
 from typing import Final, TypeVar
 
-from kafkalite.backend import Backend, Fetched, Range, Reader, Source, Topics
+from kafkalite.backend import Fetched, Range, Reader, Source, Topics
 from kafkalite.common.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.model import TopicPartition
-from kafkalite.system.wakeup import Wait
 
 T = TypeVar("T")
 P = TypeVar("P")
@@ -48,7 +45,7 @@ class MovingEnds(dict[P, int]):
     def __init__(self, topics: Topics, ends: Mapping[P, int]) -> None:
         super().__init__(ends)
         self._topics = topics
-        self._laps = Counter[P]()
+        self._laps: defaultdict[P, int] = defaultdict(int)
         self._lap_starts: dict[P, int] = {}
         """The offset at which each partition's newest lap starts: its end before that lap was added."""
         self._unchecked_gaps: dict[P, int] = {}
@@ -65,7 +62,7 @@ class MovingEnds(dict[P, int]):
         compacted_positions = {}
         for key, position in positions.items():
             topic, _ = partitions[key]
-            if topic.was_compacted:
+            if topic.is_compacted:
                 compacted_positions[key] = position
             elif position < self.get(key, 0):
                 # The topic does not seem to be compacted, so `extend_at_end` checks from its first gap instead.
@@ -73,7 +70,7 @@ class MovingEnds(dict[P, int]):
         return self._extend(compacted_positions, partitions)
 
     def extend_at_end(self, positions: Mapping[P, int], partitions: Mapping[P, tuple[TopicState, int]]) -> bool:
-        """Like `extend`, for a reader that has reached its ends. This also checks for changed cleanup policies."""
+        """Like `extend`, for a reader that has reached its ends. This also checks the gaps that it has put off."""
         gaps = {key: position for key, position in self._unchecked_gaps.items() if key in partitions}
         has_moved = self._extend({**positions, **gaps}, partitions)
         self._unchecked_gaps.clear()
@@ -124,17 +121,14 @@ def _later_ends(topics: Topics, topic: TopicState, ranges: Sequence[Range]) -> d
     """Return, by partition, where the replacements of a range's removed records end, if that is after the range."""
     try:
         replacement_ends = topics.replacement_ends(topic, {number: start for number, start, _ in ranges})
-        later_ends = {}
-        for number, _, end in ranges:
-            if end is not None and replacement_ends.get(number, 0) > end:
-                later_ends[number] = replacement_ends[number]
-
-        if later_ends and not topic.was_compacted and not topics.current(topic).was_compacted:
-            # Nothing was replaced. A replica mistakes any batch that the cleaner has moved for a compacted one.
-            return {}
     except UnknownTopicError:
         # The topic was deleted, so nothing is left to read.
         return {}
+
+    later_ends = {}
+    for number, _, end in ranges:
+        if end is not None and replacement_ends.get(number, 0) > end:
+            later_ends[number] = replacement_ends[number]
     return later_ends
 
 
@@ -147,7 +141,7 @@ def has_gaps(position: int, offsets: Sequence[int]) -> bool:
 class CatchUpReader:
     """A `Reader` that returns the records of `reader`, and then continues where compaction has overtaken it.
 
-    `sources` has the ranges whose ends may move. `open_reader` returns a reader that does not follow its sources.
+    `sources` has the ranges of `reader`. `open_reader` returns a reader that does not follow its sources.
     `max_records` limits the records of each partition.
     """
 
@@ -160,44 +154,51 @@ class CatchUpReader:
         max_records: int = INT64_MAX,
     ) -> None:
         self._reader: Reader | None = reader
-        """The reader of the original ranges, then that of the overtaken partitions, and None at the end."""
+        """The reader of the current lap, or None after the last one."""
         self._open_reader = open_reader
         self._sources = sources
-        self._is_catching_up = False
         self._fetched: Fetched | None = None
         """The records that were read, and not returned yet."""
 
-        self._ends = MovingEnds[tuple[str, int]](topics, {})
         self._partitions: dict[tuple[str, int], tuple[TopicState, int]] = {}
         self._positions: dict[tuple[str, int], int] = {}
-        """The next offset of each unfinished partition."""
+        """The offset after the last record that was read in each partition."""
+        self._lap_ends: dict[tuple[str, int], int] = {}
         for source in sources:
             for number, start, end in source.ranges:
-                if end is not None and start < end:
-                    key = source.topic.name, number
-                    self._partitions[key] = source.topic, number
-                    self._positions[key] = start
-                    self._ends[key] = end
+                assert end is not None, "a reader without an end cannot be overtaken"
+                key = source.topic.name, number
+                self._partitions[key] = source.topic, number
+                self._positions[key] = start
+                self._lap_ends[key] = end
 
-        self._original_ends = dict(self._ends)
-        self._records_left = dict.fromkeys(self._ends, max_records)
+        self._ends = MovingEnds(topics, self._lap_ends)
+        self._has_found_gaps = False
+        self._records_left = dict.fromkeys(self._lap_ends, max_records)
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next records, passed through `decode`."""
         while True:
             fetched = self._fetch(timeout)
-            records = self._before_end(fetched)
-            if records.columns.offsets:
+            key = fetched.source.topic.name, fetched.partition
+            if self._records_left[key]:
                 break
-            self._advance(fetched)
+            self._fetched = None
+
+        if len(fetched.columns.offsets) > self._records_left[key]:
+            fetched = fetched.part(0, self._records_left[key])
+        offsets = fetched.columns.offsets
+        if has_gaps(self._positions[key], offsets):
+            self._has_found_gaps = True
+            self._ends.extend({key: self._positions[key]}, self._partitions)
 
         try:
-            decoded = decode(records)
+            decoded = decode(fetched)
         except KafkaliteError:
             # The caller can continue after records that cannot be decoded. After an interrupt, it gets them again.
-            self._advance(fetched)
+            self._advance(key, offsets)
             raise
-        self._advance(fetched)
+        self._advance(key, offsets)
         return decoded
 
     def _fetch(self, timeout: float | None) -> Fetched:
@@ -210,8 +211,7 @@ class CatchUpReader:
                 # The callback stores the records, because an interrupt could drop a result after `take` has returned.
                 self._reader.take(self._store_fetched, timeout)
             except StopIteration:
-                self._reader = None if self._is_catching_up else self._open_overtaken()
-                self._is_catching_up = True
+                self._begin_next_lap()
             except BaseException:
                 # An interrupted reader repeats its records, so keeping them would deliver them twice.
                 self._fetched = None
@@ -221,125 +221,33 @@ class CatchUpReader:
     def _store_fetched(self, fetched: Fetched) -> None:
         self._fetched = fetched
 
-    def _open_overtaken(self) -> Reader | None:
-        """Return a reader of the overtaken partitions, or None if there are none.
-
-        That reader has no ends of its own, because they may move again. `_before_end` applies the current ones.
-        """
-        self._ends.extend(self._positions, self._partitions)
-        self._positions = {
-            key: position for key, position in self._positions.items() if self._ends[key] > self._original_ends[key]
-        }
-        if not self._positions:
-            return None
-
-        ranges = defaultdict[str, list[Range]](list)
-        for (name, number), position in self._positions.items():
-            ranges[name].append(Range(number, position, INT64_MAX))
-        sources = [source._replace(ranges=ranges[source.topic.name]) for source in self._sources]
-        return self._open_reader(sources)
-
-    def _before_end(self, fetched: Fetched) -> Fetched:
-        """Move the partition's end if necessary, and return the records before it."""
-        key = fetched.source.topic.name, fetched.partition
-        offsets = fetched.columns.offsets
-        if key in self._positions and has_gaps(self._positions[key], offsets):
-            self._ends.extend({key: self._positions[key]}, self._partitions)
-
-        # If these records reach `max_records`, the partition ends after the last one that is allowed.
-        if key in self._positions and len(offsets) >= self._records_left[key]:
-            last_allowed_offset = offsets[self._records_left[key] - 1]
-            self._ends[key] = min(self._ends[key], last_allowed_offset + 1)
-
-        end = self._ends.get(key, INT64_MAX)
-        if offsets[-1] < end:
-            return fetched
-        return fetched.part(0, bisect_left(offsets, end))
-
-    def _advance(self, fetched: Fetched) -> None:
-        """Move past these records, and finish their partition if they reach its end."""
-        key = fetched.source.topic.name, fetched.partition
-        if key in self._positions:
-            self._positions[key] = fetched.columns.offsets[-1] + 1
-            self._records_left[key] -= len(fetched.columns.offsets)
-            if self._positions[key] >= self._ends[key]:
-                del self._positions[key]
-
-        if self._is_catching_up and not self._positions:
-            self._reader = None
+    def _advance(self, key: tuple[str, int], offsets: Sequence[int]) -> None:
+        """Move past a partition's records with these offsets."""
+        self._positions[key] = offsets[-1] + 1
+        self._records_left[key] -= len(offsets)
         self._fetched = None
 
+    def _begin_next_lap(self) -> None:
+        """Continue with the partitions whose ends have moved, or end the read if there are none."""
+        # Most reads find a record at every offset, and need no further check.
+        if not self._has_found_gaps and self._positions == self._lap_ends:
+            self._reader = None
+            return
 
-class PolicyChangeReader:
-    """A `Reader` that returns the records of `reader`, and catches up on the topics that became compacted meanwhile.
+        partitions = {key: partition for key, partition in self._partitions.items() if self._records_left[key]}
+        positions = {key: self._positions[key] for key in partitions}
+        self._ends.extend_at_end(positions, partitions)
 
-    Nearly every read has one, so it does as little as possible before the end.
-    """
+        ranges = defaultdict[str, list[Range]](list)
+        for key, position in positions.items():
+            if self._ends[key] > self._lap_ends[key]:
+                name, number = key
+                ranges[name].append(Range(number, position, self._ends[key]))
 
-    __slots__ = ("_backend", "_reader", "_record_count", "_sources", "_wait")
-
-    def __init__(self, backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None) -> None:
-        self._backend = backend
-        self._reader = reader
-        self._sources = sources
-        self._wait = wait
-        self._record_count = 0
-        """How many records of `sources` were returned. Only counted on a connection."""
-
-    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
-        """Return the next records, passed through `decode`."""
-        try:
-            if self._backend.is_remote:
-                return self._reader.take(partial(self._decode_and_count, decode), timeout)
-            return self._reader.take(decode, timeout)
-        except StopIteration:
-            if not self._may_be_overtaken() or not self._open_overtaken():
-                raise
-        return self._reader.take(decode, timeout)
-
-    def _decode_and_count(self, decode: Callable[[Fetched], T], fetched: Fetched) -> T:
-        decoded = decode(fetched)
-        if any(source.topic is fetched.source.topic for source in self._sources):
-            self._record_count += len(fetched.columns.offsets)
-        return decoded
-
-    def _may_be_overtaken(self) -> bool:
-        """Return False if the finished read cannot have been overtaken. This needs no request and no lookup."""
-        if self._backend.is_remote:
-            # The topic's state may be stale here. But if every offset had a record, nothing was removed.
-            offset_count = 0
-            for source in self._sources:
-                for _, start, end in source.ranges:
-                    if end:
-                        offset_count += max(0, end - start)
-            return self._record_count < offset_count
-
-        # A local reader refreshes the topic's state with each lookup.
-        for source in self._sources:  # noqa: SIM110  (faster than `any`)
-            if source.topic.was_compacted:
-                return True
-        return False
-
-    def _open_overtaken(self) -> bool:
-        """Continue with the offsets between the ends and the replacements. Return whether there are any."""
-        topics = self._backend.topics
-        overtaken_sources = []
-        for source in self._sources:
-            later_ends = _later_ends(topics, source.topic, source.ranges)
-            ranges = []
-            for number, _, end in source.ranges:
-                if end and number in later_ends:
-                    ranges.append(Range(number, end, later_ends[number]))
-            if ranges:
-                overtaken_sources.append(source._replace(ranges=ranges))
-
-        if overtaken_sources:
-            open_reader = partial(self._backend.reader, follow=False, wait=self._wait)
-            self._reader = CatchUpReader(topics, open_reader(overtaken_sources), overtaken_sources, open_reader)
-
-        # The sources are checked only once, because a `CatchUpReader` handles any further laps.
-        self._sources = ()
-        return bool(overtaken_sources)
+        overtaken_sources = [source for source in self._sources if source.topic.name in ranges]
+        sources = [source._replace(ranges=ranges[source.topic.name]) for source in overtaken_sources]
+        self._reader = self._open_reader(sources) if sources else None
+        self._lap_ends = dict(self._ends)
 
 
 class GroupLaps:

@@ -13,8 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend import Backend, Fetched, Range, Reader, Source, Topics
-from kafkalite.catch_up import CatchUpReader, PolicyChangeReader
+from kafkalite.catch_up import CatchUpReader
 from kafkalite.common.topic_state import TopicState
+from kafkalite.config import INT64_MAX
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import EPOCH, Position, Until
 from kafkalite.system import clock
@@ -35,27 +36,15 @@ def open_reader(backend: Backend, sources: Sequence[Source], until: Until, wait:
     return reader
 
 
-def catching_up(backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None) -> Reader:
-    """Wrap a reader of these sources, so that it continues past their ends if compaction overtakes it."""
-    compacted_sources = [source for source in sources if source.topic.is_compacted]
-    other_sources = sources
-    if compacted_sources:
-        reopen = partial(backend.reader, follow=False, wait=wait)
-        reader = CatchUpReader(backend.topics, reader, compacted_sources, reopen)
-        other_sources = [source for source in sources if source not in compacted_sources]
+def catching_up(
+    backend: Backend, reader: Reader, sources: Sequence[Source], wait: Wait | None, max_records: int = INT64_MAX
+) -> Reader:
+    """Wrap a reader of these sources, so that it continues past their ends if compaction overtakes it.
 
-    # The other topics may become compacted during the read.
-    if other_sources:
-        reader = PolicyChangeReader(backend, reader, other_sources, wait)
-    return reader
-
-
-def catching_up_tail(backend: Backend, reader: Reader, source: Source, count: int, wait: Wait | None) -> Reader:
-    """Like `catching_up`, but the reader returns at most `count` records of each partition."""
-    if not source.topic.is_compacted:
-        return reader
+    `max_records` limits the records of each partition.
+    """
     reopen = partial(backend.reader, follow=False, wait=wait)
-    return CatchUpReader(backend.topics, reader, [source], reopen, count)
+    return CatchUpReader(backend.topics, reader, sources, reopen, max_records)
 
 
 def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Range]:

@@ -34,7 +34,6 @@ from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader, TransactionKeyReader
 from kafkalite.api.positions import (
     catching_up,
-    catching_up_tail,
     open_reader,
     resolve_range,
     tail_offsets,
@@ -52,7 +51,7 @@ from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import new_id
 from kafkalite.common.topic_state import TopicState, check_partitions
 from kafkalite.common.unstored_sends import unstored_sends
-from kafkalite.config import ConfigMapping, TopicSettings
+from kafkalite.config import INT64_MAX, ConfigMapping, TopicSettings
 from kafkalite.errors import (
     ConfigError,
     KafkaliteError,
@@ -922,7 +921,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             return follow_indexed_key(self._handle, source, wait, history, partition_of, is_brief=timeout is not None)
         return history
 
-    def _history_to_end(self, history: KeyReader, wait: Wait | None, max_records: int | None = None) -> Reader:
+    def _history_to_end(self, history: KeyReader, wait: Wait | None, max_records: int = INT64_MAX) -> Reader:
         """Return a reader of a key's history that compaction cannot cut short between two pages."""
         page = history.page
         is_only_page = page.start >= page.end  # These two offsets delimit what remains after the page.
@@ -931,10 +930,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         start = page.records[0].columns.offsets[0] if page.records else page.start
         source = self._topic_source._replace(ranges=[Range(page.partition, start, page.end)], only_key=history.key)
-        # If compaction replaces unread records with ones after the end, these readers continue to the replacements.
-        if max_records is not None:
-            return catching_up_tail(self._backend, history, source, max_records, wait)
-        return catching_up(self._backend, history, [source], wait)
+        return catching_up(self._backend, history, [source], wait, max_records)
 
     def _try_open_history(self, key: K, start: int | None, last_count: int | None = None) -> KeyReader | None:
         """Open a key's history with a single lookup. Return None unless the topic is known to have a key index.
@@ -1040,7 +1036,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
 
         source = source._replace(ranges=list(ranges.values()))
         reader = self._backend.reader([source], follow=False, wait=wait)
-        return catching_up_tail(self._backend, reader, source, n, wait)
+        return catching_up(self._backend, reader, [source], wait, n)
 
     def beginning_offsets(self) -> dict[int, int]:
         """Look up where each partition starts.

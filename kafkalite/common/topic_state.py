@@ -111,7 +111,6 @@ class TopicState:
         "overrides",
         "settings",
         "topic_id",
-        "was_compacted",
     )
 
     def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
@@ -119,8 +118,6 @@ class TopicState:
         self.topic_id: bytes = value["id"]
         self.created_ms: int = value["created_ms"]
         self.epoch = epoch
-        self.was_compacted = False
-        """Whether `is_compacted` is true, or ever was in this object. A read can outlast a change of the policy."""
         self.update(value)
 
     def update(self, value: Mapping[str, Any]) -> None:
@@ -149,7 +146,6 @@ class TopicState:
         self.has_bounded_key_index: bool = has_size_limit and settings["key_index"]
         """Whether the topic has a key index whose size `retention_bytes` limits."""
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
-        self.was_compacted |= self.is_compacted
         self.log_ids = log_ids_of(self.extents)
 
     @property
@@ -197,9 +193,7 @@ class TopicState:
         return self.log_ids[partition]
 
 
-_COPIED_ATTRIBUTES: Final = [
-    name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch", "was_compacted")
-]
+_COPIED_ATTRIBUTES: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch")]
 """What `TopicStates.keep` copies, in this order. As in `TopicState.update`, the limits must precede `settings`."""
 
 
@@ -225,7 +219,6 @@ class TopicStates:
         if state is not None and state.topic_id == new_state.topic_id:
             for attribute in _COPIED_ATTRIBUTES:
                 setattr(state, attribute, getattr(new_state, attribute))
-            state.was_compacted |= new_state.was_compacted
             # The epoch is set last, because other threads trust a state that has the current epoch.
             state.epoch = new_state.epoch
             return state

@@ -29,7 +29,6 @@ from kafkalite.config import MAX_RECORD_BYTES, MIB
 from kafkalite.errors import (
     OffsetConflictError,
     OffsetOutOfRangeError,
-    StorePermissionError,
     UnsupportedError,
     UsageError,
 )
@@ -108,12 +107,11 @@ def source(
         # This follows the checks, because the files that it deletes may have the only copy of removed records.
         hints = _prepare_table(delete_incomplete)
 
-        is_compacted = _may_be_compacted(raw)
         reads = []
         for partition, end in ends.items():
             start = max(positions[str(partition)]["next"], starts[partition])
             # Only "end" moves if compaction overtakes the read. It refers to this call, so all reads begin now.
-            unread = typed.read(partition, start=start, until="end" if is_compacted else max(start, end))
+            unread = typed.read(partition, start=start, until="end")
             reads.append((partition, start, end, islice(unread, max_records)))
 
         while reads:
@@ -134,12 +132,6 @@ def source(
             position["next"] = last + 1 if is_cut_short else max(last + 1, end)
 
     return dlt.resource(rows, name=topic, section="kafkalite", max_table_nesting=0)
-
-
-def _may_be_compacted(topic: Topic[Any, Any]) -> bool:
-    with suppress(StorePermissionError):
-        return "compact" in topic.settings["cleanup_policy"]
-    return True
 
 
 def _naming() -> Any:

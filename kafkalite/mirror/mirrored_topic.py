@@ -355,15 +355,14 @@ class MirroredTopic:
             return
 
         ends = self.source.end_offsets()
-        catches_up = is_final and "compact" in self.source.settings["cleanup_policy"]
         while True:
             log_starts = self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
             starts = self._starts(log_starts, ends)
             try:
-                yield from self._read(starts, ends, catches_up=catches_up)
+                yield from self._read(starts, ends, is_final=is_final)
             except OffsetOutOfRangeError:
                 high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
-                if catches_up and self._check_bounds(high_watermarks) == log_starts:
+                if is_final and self._check_bounds(high_watermarks) == log_starts:
                     raise  # Retention has removed nothing, so the error means that the read could not catch up.
                 continue  # Retention has removed records during the read, unless the next check finds another log.
             self._read_ends = {number: ends[number] for number in range(len(self.partitions))}
@@ -395,13 +394,13 @@ class MirroredTopic:
         )
 
     def _read(
-        self, starts: Mapping[int, int], ends: Mapping[int, int], *, catches_up: bool = False
+        self, starts: Mapping[int, int], ends: Mapping[int, int], *, is_final: bool = False
     ) -> Iterator[tuple[RawBatch, int]]:
         """As `new_batches`, between these offsets. A read that starts at a copied record verifies that record."""
         if not starts:
             return
 
-        if catches_up:
+        if is_final:
             # Only "end" moves, and it reads all partitions. So the unchanged ones start at their ends, and are ignored.
             all_batches = self.source.batches(start={**self.source.end_offsets(), **starts}, until="end")
             batches: Iterator[RawBatch] = (batch for batch in all_batches if batch.partition in starts)

@@ -345,6 +345,8 @@ class Derivation:
         """The missing offsets of each log, in order. A later copy or removal must account for each gap."""
         self.copied: dict[int, list[int]] = {}
         """The last offsets of the cleaner's copies, by log id."""
+        self._compacted_logs: set[int] = set()
+        """The logs from which compaction may have removed records, whatever their cleanup policy is now."""
         self.ends: dict[int, int] = {}
         """The end offset of each log so far."""
         self.work = 0
@@ -369,6 +371,8 @@ class Derivation:
 
         for log_id in index.logs_in(transaction, index.BATCHES, index.LOGS):
             self.ends[log_id], self._max_timestamps[log_id] = index.log_end(transaction, log_id)
+            if ledger.totals(transaction, log_id).replacements:
+                self._compacted_logs.add(log_id)
         self._checkpoint_ends = dict(self.ends)
 
         for key, value in index.rows(transaction, index.PRODUCERS):
@@ -454,6 +458,8 @@ class Derivation:
         end = envelope.last_offset + 1
         self.copied.setdefault(log_id, []).append(envelope.last_offset)
         self._replaced.append((log_id, first, row))
+        if replacements.may_be_compacted(envelope):
+            self._compacted_logs.add(log_id)
 
         log_end = self.ends.get(log_id, 0)
         if end > log_end:
@@ -484,7 +490,7 @@ class Derivation:
         # The cleaner's own rows are not in the journal. Marking all logs as changed makes it count them again.
         self._target.write(ledger.mark_all)
         # It is also unknown which records superseded those that compaction removed. Assume each log's last record.
-        self._target.write(replacements.rebuild)
+        self._target.write(replacements.rebuild, self._compacted_logs)
 
     def index_keys(self, journal: Journal, report: Report) -> None:
         """Complete the key index, after `finish`."""

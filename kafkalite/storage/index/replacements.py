@@ -17,6 +17,7 @@ from typing import Final
 
 import lmdb
 
+from kafkalite.formats.records.envelope import Envelope
 from kafkalite.storage.index import index, ledger
 
 MAX_SPANS: Final = 16
@@ -66,6 +67,11 @@ def add(transaction: lmdb.Transaction, log_id: int, spans: Iterable[Span]) -> No
     ledger.set_totals(transaction, log_id, replacements=reduced([*stored_spans, *spans]))
 
 
+def may_be_compacted(copy: Envelope) -> bool:
+    """Return whether the cleaner's copy of a batch has offsets without a record."""
+    return copy.count < copy.last_offset_delta + 1
+
+
 def add_unknown(transaction: lmdb.Transaction, log_id: int) -> None:
     """Record that any of a log's present records may have replaced an earlier one."""
     end, *_ = index.log_end(transaction, log_id)
@@ -73,13 +79,10 @@ def add_unknown(transaction: lmdb.Transaction, log_id: int) -> None:
         add(transaction, log_id, [(end - 1, end)])
 
 
-def rebuild(transaction: lmdb.Transaction) -> None:
-    """Replace the spans that were lost with the index. A reader on a connection may outlive its server."""
-    topic = None
-    for log_id in index.logs_in(transaction, index.BATCHES):
-        if topic is None or not topic.has_log(log_id):
-            topic = ledger.owner(transaction, log_id)
-        if topic is not None and topic.is_compacted:
+def rebuild(transaction: lmdb.Transaction, log_ids: Iterable[int]) -> None:
+    """Replace these logs' spans, which were lost with the index. A reader on a connection may outlive its server."""
+    for log_id in log_ids:
+        if ledger.owner(transaction, log_id) is not None:
             add_unknown(transaction, log_id)
 
 

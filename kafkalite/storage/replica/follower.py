@@ -394,7 +394,8 @@ class FollowerJournal:
         replaced_count = ledger.replace_batches(transaction, log_id, [(batch.base_offset, row)])
         # Compaction may have removed records from the copy, and a reader that missed them must read on to the later
         # records of their keys. A follower does not know where those are, so it records the end of the log.
-        replacements.add_unknown(transaction, log_id)
+        if replacements.may_be_compacted(batch):
+            replacements.add_unknown(transaction, log_id)
         return checkpoint.work_of_copy(replaced_count, dropped_count)
 
     def _index_batch(

@@ -118,12 +118,33 @@ def test_a_change_of_the_policy_hides_no_key(store: Store, read: Read, before: A
     assert sorted(record.key for record in records) == list(KEYS)
 
 
+@only("served")
+@every_read
+def test_a_policy_that_the_reader_never_sees_hides_no_key(store: Store, target: str, read: Read) -> None:
+    topic = table(store)
+    topic.alter(cleanup_policy="delete")
+
+    def compact_once() -> None:
+        with kafkalite.connect(target) as other:
+            same_topic = other.topic("prices", key=int)
+            same_topic.alter(cleanup_policy="compact")
+            replace(other, same_topic, [*KEYS[30:35], NEW_KEY])
+            same_topic.alter(cleanup_policy="delete")
+
+    records = list(read(store, topic, compact_once))
+
+    assert sorted(record.key for record in records) == list(KEYS)
+
+
 @over(clusters=NO_CLEANER)
 @pytest.mark.parametrize("count", [0, 1, 25, 1000])
-def test_an_overtaken_tail_returns_as_many_records(store: Store, count: int) -> None:
+@pytest.mark.parametrize("policy", ["compact", "delete"])
+def test_an_overtaken_tail_returns_as_many_records(store: Store, count: int, policy: Any) -> None:
     topic = table(store)
+    topic.alter(cleanup_policy=policy)
     records = topic.tail(count)
 
+    topic.alter(cleanup_policy="compact")
     replace(store, topic, KEYS)
 
     assert len(list(records)) == min(count, len(KEYS))
@@ -277,6 +298,7 @@ def overtake_batches(store: Store, topic: Table, monkeypatch: pytest.MonkeyPatch
     def overtaken(self: Table, *arguments: Any, **options: Any) -> Any:
         iterator = original(self, *arguments, **options)
         if self.topic_id == topic.topic_id:
+            topic.alter(cleanup_policy="compact")
             replace(store, topic, KEYS)
         return iterator
 
@@ -293,10 +315,13 @@ def test_an_overtaken_query_has_all_keys(store: Store, monkeypatch: pytest.Monke
 
 @over(clusters=NO_CLEANER, memory="a mirror opens its source itself")
 @blocking_only("a mirror blocks")
+@pytest.mark.parametrize("policy", ["compact", "delete"])
 def test_an_overtaken_mirror_copies_all_keys_or_raises(
-    store: Store, target: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    store: Store, target: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, policy: Any
 ) -> None:
-    overtake_batches(store, table(store), monkeypatch)
+    topic = table(store)
+    topic.alter(cleanup_policy=policy)
+    overtake_batches(store, topic, monkeypatch)
 
     Mirror(target, tmp_path / "copy").run(until="end")
     with kafkalite.connect(tmp_path / "copy") as copy:

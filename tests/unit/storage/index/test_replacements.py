@@ -32,6 +32,7 @@ def test_a_rebuilt_index_still_knows_how_far_to_read(open_store: Callable[..., S
     with open_store(tmp_path / "store") as store:
         store.topic("prices", cleanup_policy="compact").append_many([b"old", b"new"], keys=[b"k", b"k"])
         store.compact()
+        store.topic("prices").alter(cleanup_policy="delete")
     (tmp_path / "store" / "index").unlink()
 
     topics = open_store(tmp_path / "store")._backend.topics
