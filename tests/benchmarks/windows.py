@@ -96,7 +96,7 @@ def _progress(store: kafkalite.Store, runner: Child) -> Iterator[tuple[int, int]
 
         read = sum(partition.committed or 0 for partition in committed_offsets(store, definition))
         peak = 0
-        for record in store.topic(definition.state_topic).read(start={0: position}) if read else ():
+        for record in store.topic(definition.state_topic).read(0, start=position) if read else ():
             position = record.offset + 1
             changed_at = time.monotonic()
             if record.key == CHECKPOINT:  # the last record of a commit
