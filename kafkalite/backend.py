@@ -535,6 +535,8 @@ class Exchange:
         """Whether the records of all earlier exchanges are no longer the member's."""
         self.acquired: list[AcquiredBatch] = []
         self.archived_count = 0
+        self.removed: list[tuple[TopicPartition, int, int]] = []
+        """For a server's client to warn of: the first and last offset of records that were removed unfinished."""
 
 
 class ShareMember(Protocol):

@@ -343,7 +343,9 @@ _ROWS: Final = (
             "When the delivery of a record is complete. With `'all'`, -1 or 1, it completes once the record is "
             "committed; on Apache Kafka, 1 waits only for the leader. With 0, it does not wait for the commit."),
     Setting("group", "auto_offset_reset", str, "earliest", ("earliest", "latest", "error"),
-            "Where a group starts in a partition without a committed offset (Kafka's default is latest)."),
+            "Where a group starts in a partition without a committed offset (Kafka's default is latest), and where it "
+            "continues, with a warning, if its next records were removed. With error, it raises instead of "
+            "continuing, but unlike in Kafka a new group starts at the earliest offset."),
     Setting("group", "enable_auto_commit", bool, True, (),
             "Whether the offsets of confirmed records are committed automatically. A record is confirmed when the "
             "application requests the next one."),

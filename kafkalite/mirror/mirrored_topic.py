@@ -31,6 +31,7 @@ from typing import Any, Final
 from kafkalite import OffsetConflictError, RecordBatch, Store
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
+from kafkalite.log import warn_visibly
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
@@ -387,10 +388,9 @@ class MirroredTopic:
         return starts
 
     def _report_removed(self, partition: int, start: int, end: int) -> None:
-        # The partition is part of the format string, so that each partition's warnings are rate-limited separately.
-        place = f"topic {self.name!r}, partition {partition}"
-        rarely.warning(
-            place + ": offsets %d to %d were removed from the source before they were copied", start, end - 1
+        warn_visibly(
+            f"topic {self.name!r}, partition {partition}: offsets {start} to {end - 1} were removed from the source "
+            "before the mirror copied them"
         )
 
     def _read(

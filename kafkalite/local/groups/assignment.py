@@ -24,6 +24,7 @@ from kafkalite.common.read_limits import (
     prefix,
     prefix_within,
 )
+from kafkalite.common.skips import reset_offset
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
@@ -33,6 +34,7 @@ from kafkalite.local.groups.group_log import Owner
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.reader import PartitionReader
+from kafkalite.model import TopicPartition
 from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
 from kafkalite.system.wakeup import Interest
@@ -79,8 +81,7 @@ class OwnedPartitions:
         Raises `OffsetOutOfRangeError`, or `FencedMemberError` if another member has owned one of them in the meantime.
         In both cases none is started.
         """
-        # With "error", only reading raises for removed records, so that the user can seek past them.
-        resets_removed = self._settings["auto_offset_reset"] != "error"
+        policy = self._settings["auto_offset_reset"]
         logs = frozenset(topic.log_ids[number] for topic, number in owners)
         chosen_starts: dict[int, int] = {}
 
@@ -92,11 +93,15 @@ class OwnedPartitions:
                 self._add(log_id, (topic, number))
                 offset = committed.get(log_id)
                 log_start, end = bounds[log_id]
-                if offset is None and member.is_new(topic, number):
-                    offset = log_start
-                    chosen_starts[log_id] = offset
-                elif offset is None or offset > end or (offset < log_start and resets_removed):
-                    offset = self._reset_offset(log_id, log_start)
+                is_added = offset is None and member.is_new(topic, number)
+                if is_added:
+                    offset = 0
+                if offset is None:
+                    offset = self._visible_bounds_of(log_id)[1] if policy == "latest" else log_start
+                # With "error", only reading raises for removed records, so that the user can seek past them.
+                elif offset > end or (offset < log_start and policy != "error"):
+                    offset = self._reset_offset(member, log_id, offset, "earliest" if is_added else policy)
+                if offset != committed.get(log_id):
                     chosen_starts[log_id] = offset
                 self.go_to(log_id, offset)
 
@@ -120,8 +125,8 @@ class OwnedPartitions:
 
     def reset(self, member: Membership, log_id: int) -> None:
         """Reset a partition according to `auto_offset_reset`, and commit the new offset immediately."""
-        log_start, _ = self.bounds(log_id)
-        offset = self._reset_offset(log_id, log_start)
+        first_unread = self.readers[log_id].log.offset
+        offset = self._reset_offset(member, log_id, first_unread, self._settings["auto_offset_reset"])
         self.go_to(log_id, offset)
         # `record_seek` moves the position in the member's file too, and lets later commits be below the last one.
         member.record_seek(log_id, offset)
@@ -165,21 +170,16 @@ class OwnedPartitions:
                 bounds_by_log[topic.log_ids[number]] = bounds
         return bounds_by_log
 
-    def _reset_offset(self, log_id: int, log_start: int) -> int:
-        """Return the start of a partition without a valid committed offset. May raise `OffsetOutOfRangeError`."""
-        policy = self._settings["auto_offset_reset"]
+    def _reset_offset(self, member: Membership, log_id: int, offset: int, policy: str) -> int:
+        """Warn of an offset that is out of range, and return its replacement. May raise `OffsetOutOfRangeError`."""
         reader = self.readers[log_id]
-        if policy == "error":
-            raise OffsetOutOfRangeError(
-                f"there is no valid offset for {reader.source.topic.name!r}, partition {reader.log.partition}, and "
-                "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
-            )
-        if policy == "earliest":
-            return log_start
+        partition = TopicPartition(reader.source.topic.name, reader.log.partition)
+        return reset_offset(member.group_id, partition, offset, self._visible_bounds_of(log_id), policy)
 
+    def _visible_bounds_of(self, log_id: int) -> tuple[int, int]:
+        reader = self.readers[log_id]
         number = reader.log.partition
-        _, end = self.visible_bounds(reader.source.topic, [number])[number]
-        return end
+        return self.visible_bounds(reader.source.topic, [number])[number]
 
     def visible_bounds(self, topic: TopicState, numbers: Sequence[int]) -> dict[int, tuple[int, int]]:
         """Return each partition's log start offset, and its end according to `isolation_level`."""

@@ -21,6 +21,7 @@ from kafkalite.common.dead_letter import dead_letter
 from kafkalite.common.encoder import TopicEncoder
 from kafkalite.common.operation import Append
 from kafkalite.common.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES
+from kafkalite.common.skips import warn_of_removed_jobs
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.serde import resolve, resolve_key
@@ -426,6 +427,8 @@ class LocalShareMember:
                     letter_bytes = sum(stored_bytes(append) for append in operation.appends if append.topic is not None)
                     self._charge(letter_bytes)
                 exchange.archived_count += report_archived(self._config.group_id, step)
+                if step.removed:
+                    self._report_removed(step, exchange)
                 if step.freed:
                     self._engine.wakeup.notify([key.log_id for key in step.freed])
 
@@ -434,6 +437,15 @@ class LocalShareMember:
         for key, retry_keys in step.retries.items():
             with suppress(KafkaliteError):
                 forget_deleted(self._engine, self._config.group_id, key.topic, key.partition, retry_keys)
+
+    def _report_removed(self, step: ShareStep, exchange: Exchange) -> None:
+        """Warn of the unfinished records that a step has found removed. A server leaves that to its client."""
+        is_served = self._charge is not None
+        for key, first, last in step.removed:
+            if is_served:
+                exchange.removed.append((_topic_partition(key), first, last))
+            else:
+                warn_of_removed_jobs(self._config.group_id, _topic_partition(key), first, last)
 
     def _read(  # noqa: C901  (it runs for every acquisition, so its phases are inlined)
         self, step: ShareStep, exchange: Exchange, max_bytes: int | None

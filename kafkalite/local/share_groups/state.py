@@ -26,6 +26,9 @@ clock*, which does not.
 A member scans only its *active* partitions. One whose records are all finished stays so until its log changes, or its
 first retry is due: a lock or a new retry needs an unfinished record, and only a group without members can be reset.
 
+A partition is *overtaken* if the log start offset has passed its stored start offset. The next step stores the new one,
+and reports the unfinished records before it, so exactly one member does.
+
 Every load reads the partition's rows. It decodes them only if they differ from those that the member last loaded or
 saved. The state is a function of these rows alone, so it does not matter who wrote them, or whether a save committed.
 
@@ -36,6 +39,7 @@ Kafka's client libraries. Unlike kafkalite's own members, it has a `client.host`
 import struct
 from bisect import bisect_right
 from collections.abc import Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from struct import Struct
@@ -45,7 +49,7 @@ from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeTy
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
-from kafkalite.errors import ConfigError, CorruptRecordError, StoreVersionError, UnknownTopicError
+from kafkalite.errors import ConfigError, CorruptRecordError, StoreFullError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.codec import internal_records as records
 from kafkalite.formats.codec.group_records import (
     ConsumerGroupMemberMetadata,
@@ -58,6 +62,7 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import membership, retries
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
 from kafkalite.local.share_groups.state_machine import (
+    DONE,
     MAX_OFFSET,
     NO_OWNER,
     Acknowledge,
@@ -112,6 +117,8 @@ CAUSES: Final[Mapping[AcknowledgeType | Trigger, str]] = {
     Trigger.TIME_OUT: "its lock expired during its last delivery",
     Trigger.ABANDON: "its worker died during its last delivery",
 }
+_UNFINISHING: Final = (AcknowledgeType.RELEASE, AcknowledgeType.RETURN, AcknowledgeType.SKIP)
+"""The acknowledgements with which an owner gives up records that it has not processed."""
 
 _Range = TypeVar("_Range", RecordSpan, AcquisitionLock, Acknowledgement)
 Letters = list[tuple[int, int, Sequence[Append]]]
@@ -173,6 +180,8 @@ class ShareStep:
     """Archived records that must still be sent to the dead letter topic."""
     causes: dict[SharePartitionKey, list[AcquisitionLock]] = field(default_factory=dict)
     """Why the records in `archiving` were archived, in the order of their offsets."""
+    removed: Sequence[tuple[SharePartitionKey, int, int]] = ()
+    """The first and last offset of unfinished records that were found to be removed from the log."""
 
     def partitions(self) -> list[SharePartitionKey]:
         """Return all share partitions that are stepped, the candidates first."""
@@ -182,6 +191,7 @@ class ShareStep:
         """Clear the results. A step is performed again if its LMDB transaction was aborted."""
         for results in (self.taken, self.refused, self.archived, self.retries, self.freed, self.archiving, self.causes):
             results.clear()
+        self.removed = ()
 
 
 class PartitionScan(NamedTuple):
@@ -231,6 +241,8 @@ class _Decoded(NamedTuple):
     partition: SharePartition
     snapshot: PartitionSnapshot
     locks: list[AcquisitionLock]
+    overtaken: SharePartition | None = None
+    """If the partition is overtaken, its state as it is stored."""
 
 
 @dataclass(eq=False, repr=False)
@@ -278,10 +290,26 @@ class ShareState:
 
         overrides = self._engine.read(group_config.overrides, self.group_id)
         policy = overrides.get("share_auto_offset_reset", "earliest")
-        # "earliest" needs no record, because a partition without state starts at its log start offset.
         if policy != "earliest":
             self._apply_offset_reset(new_keys, policy)
+        is_kafka_client = bool(self.client.host)
+        if not is_kafka_client and self._engine.read(_stateless, new_keys):
+            # A full store must still be drained. A partition without state starts at its log start offset.
+            with suppress(StoreFullError):
+                self._engine.decide(partial(self._store_starts, new_keys), waits=False)
         self._started.update(key.state_key for key in new_keys)
+
+    def _store_starts(self, keys: Sequence[SharePartitionKey], snapshot: WritableSnapshot) -> list[Append]:
+        """Store where the partitions without state start, so that the group notices if their records are removed."""
+        keys_of_new_topics = set(self._keys_to_reset(snapshot, keys))
+        state_records: list[internal_logs.KeyedRecord] = []
+        for key in _stateless(snapshot, keys):
+            loaded = self._load(snapshot, key)
+            start = loaded.log_start_offset if key in keys_of_new_topics else 0
+            partition = self._new_partition(start)
+            # An impossible previous state makes `_save` write a record. The locks stay as they are.
+            self._save(key, loaded._replace(snapshot=PartitionSnapshot(-1)), partition, state_records, lock_rows=[])
+        return [internal_logs.append_of(SHARE_LOG, state_records)] if state_records else []
 
     def _apply_offset_reset(self, keys: Sequence[SharePartitionKey], policy: str) -> None:
         """Store start offsets for those partitions that need one. The policy is "latest", or a duration."""
@@ -306,7 +334,7 @@ class ShareState:
 
     def _keys_to_reset(self, snapshot: Snapshot, keys: Sequence[SharePartitionKey]) -> list[SharePartitionKey]:
         """Return the partitions without state. For kafkalite's own members, their whole topic must have none."""
-        stateless_keys = [key for key in keys if snapshot.state(SHARE_LOG, key.state_key) is None]
+        stateless_keys = _stateless(snapshot, keys)
         is_kafka_client = bool(self.client.host)
         if is_kafka_client:
             return stateless_keys
@@ -390,11 +418,12 @@ class ShareState:
         for key in keys:
             if len(candidates) == MAX_CANDIDATES:
                 break
-            partition = self._load(snapshot, key).partition
+            loaded = self._load(snapshot, key)
+            partition = loaded.partition
             high_watermark = snapshot.high_watermark(key.log_id)
             end = _acquisition_end(high_watermark, key, ends)
-            if not partition.spans and partition.start_offset < end:
-                # The window is empty, and there are new records.
+            if loaded.overtaken is not None or (not partition.spans and partition.start_offset < end):
+                # Removed records must be reported, or the window is empty and there are new records.
                 candidates.append(key)
                 is_finished = False
                 continue
@@ -592,8 +621,14 @@ class ShareState:
         """
         now_ms = clock.awake_ms()
         outputs: list[Output] = []
+        if loaded.overtaken is not None:
+            self._find_removed(step, key, loaded.overtaken, loaded.log_start_offset)
+
         acknowledgements = step.acknowledgements.get(key, ())
         if acknowledgements:
+            for first, last, kind, _, _ in acknowledgements:
+                if first < loaded.log_start_offset and kind in _UNFINISHING:
+                    _add_removed(step, key, first, last, loaded.log_start_offset)
             # Records that were removed from the log are not delivered again, so they must not be reported as refused.
             in_log = _from_offset(acknowledgements, loaded.log_start_offset)
             outputs = partition.step(Acknowledge(self.owner, in_log, step.is_atomic), now_ms)
@@ -631,7 +666,7 @@ class ShareState:
             end = _acquisition_end(snapshot.high_watermark(key.log_id), key, step.ends)
             has_records = bool(step.taken)
             if not has_records:
-                retry_records += self._resume_retry(snapshot, key, partition, end)
+                retry_records += self._resume_retry(snapshot, step, key, partition, end)
             if partition.start_offset < end:
                 end = min(end, partition.window_end(self._window_size(snapshot)))
                 bounds = partial(snapshot.batch_bounds, key.log_id)
@@ -643,8 +678,21 @@ class ShareState:
             appends += delayed.appends_of(retry_records)
         return appends
 
+    def _find_removed(self, step: ShareStep, key: SharePartitionKey, overtaken: SharePartition, log_start: int) -> None:
+        """Report the unfinished records before the log start offset, except those that a member is processing."""
+        dead_owners = self._dead_owners(overtaken)
+        if key in step.leaves and key not in step.acknowledgements:
+            dead_owners |= {self.owner}
+        now_ms = clock.awake_ms()
+
+        for span in overtaken.spans:
+            is_in_flight = span.until_ms > now_ms and span.owner not in dead_owners
+            if span.state not in DONE and not is_in_flight:
+                _add_removed(step, key, span.first, span.last, log_start)
+        _add_removed(step, key, overtaken.end_offset, MAX_OFFSET, log_start)
+
     def _resume_retry(
-        self, snapshot: WritableSnapshot, key: SharePartitionKey, partition: SharePartition, end: int
+        self, snapshot: WritableSnapshot, step: ShareStep, key: SharePartitionKey, partition: SharePartition, end: int
     ) -> list[internal_logs.KeyedRecord]:
         """Move the first due retry back into the window, if there is one. Return the tombstone for its row."""
         # Retries take turns with new records, so that neither starves the other.
@@ -662,7 +710,10 @@ class ShareState:
         # `retry.records` is a `Resume` event, which makes the records available with their earlier delivery count.
         partition.step(retry.records, _BEFORE_ALL_EXPIRIES_MS)
         # The records may have been removed from the log while they waited.
-        partition.step(LogStart(snapshot.log_start_offset(key.log_id)), _BEFORE_ALL_EXPIRIES_MS)
+        log_start = snapshot.log_start_offset(key.log_id)
+        partition.step(LogStart(log_start), _BEFORE_ALL_EXPIRIES_MS)
+        if retry.records.first < log_start:
+            _add_removed(step, key, retry.records.first, retry.records.last, log_start)
         # A commit that removes state, here the retry's row, may use more of a full store's reserve.
         snapshot.priority = Priority.DRAINING
         return [(retry.key, None)]
@@ -774,7 +825,9 @@ class ShareState:
         durable_state = PartitionSnapshot(log_start) if stored is None else _snapshot_of(stored)
         locks = [entry for entry in locks_and_causes if entry.delivery_count]
         partition.restore(durable_state, locks)
+        overtaken = None
         if log_start > partition.start_offset:
+            overtaken = self._new_partition(partition.start_offset, partition.spans)
             partition.step(LogStart(log_start), _BEFORE_ALL_EXPIRIES_MS)
 
         decoded = _Decoded(
@@ -786,6 +839,7 @@ class ShareState:
             partition,
             partition.snapshot(),
             partition.locks(),
+            overtaken,
         )
         key.decoded = decoded
         return decoded
@@ -805,7 +859,7 @@ class ShareState:
         snapshot = partition.snapshot()
         locks = partition.locks()
 
-        if snapshot != loaded.snapshot:
+        if snapshot != loaded.snapshot or loaded.overtaken is not None:
             now_ms = clock.now_ms()
             epoch = stored.snapshot_epoch + 1 if stored else 0
             created_ms = stored.create_timestamp_ms if stored else now_ms
@@ -920,6 +974,24 @@ def overlapping(ranges: Sequence[_Range], first: int, last: int) -> _Range | Non
     if index >= 0 and first <= ranges[index].last:
         return ranges[index]
     return None
+
+
+def _stateless(snapshot: Snapshot, keys: Iterable[SharePartitionKey]) -> list[SharePartitionKey]:
+    return [key for key in keys if snapshot.state(SHARE_LOG, key.state_key) is None]
+
+
+def _add_removed(step: ShareStep, key: SharePartitionKey, first: int, last: int, log_start: int) -> None:
+    """Report those of these unfinished offsets that are before the log start offset, in one range per partition."""
+    last = min(last, log_start - 1)
+    if first > last:
+        return
+
+    ranges = list(step.removed)
+    if ranges and ranges[-1][0] is key:
+        _, other_first, other_last = ranges.pop()
+        first = min(first, other_first)
+        last = max(last, other_last)
+    step.removed = [*ranges, (key, first, last)]
 
 
 def _from_offset(acknowledgements: Iterable[Acknowledgement], start: int) -> list[Acknowledgement]:

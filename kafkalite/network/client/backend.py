@@ -97,6 +97,7 @@ class RemoteBackend:
         server = connection if cluster.is_kafkalite else None
         cluster.server = server
         self._cluster = cluster
+        self._connection = connection
         self.identity = cluster
         self.location = cluster.name
         self.topics: Topics = KafkaTopics(cluster, connection) if server is None else ServerTopics(server)
@@ -175,5 +176,5 @@ class RemoteBackend:
 
     def share_member(self, config: ShareConfig) -> ShareMember:
         if self._server is None:
-            return KafkaShareMember(self._cluster, config)
+            return KafkaShareMember(self._cluster, self._connection, self.topics, config)
         return ServerShareMember(self._server, config)

@@ -565,6 +565,8 @@ def test_starting_offset_is_committed_immediately(store: Store, topic: Topic[Any
 
 
 def test_reset_error_refuses_entry_and_leaves_no_member(store: Store, topic: Topic[Any, Any]) -> None:
+    with store.consumer_group("g", topic, enable_auto_commit=False) as group:
+        group.commit({FIRST: 100})
     group = store.consumer_group("g", topic, auto_offset_reset="error")
     for _ in range(2):
         with pytest.raises(OffsetOutOfRangeError, match="auto_offset_reset='error'"), group:

@@ -279,14 +279,6 @@ def test_group_settings_are_set_shown_and_reset(store: kafkalite.Store) -> None:
     assert store.admin.group_settings("tuned") == {}
 
 
-def test_a_group_without_offsets_can_be_refused(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
-    with (
-        pytest.raises(OffsetOutOfRangeError, match="auto_offset_reset='error'"),
-        store.consumer_group("g", topic, auto_offset_reset="error") as group,
-    ):
-        group.poll(timeout=60)
-
-
 def test_bad_use_is_refused(store: kafkalite.Store, topic: kafkalite.Topic[bytes, str]) -> None:
     with pytest.raises(UnknownTopicError, match="missing"), store.consumer_group("g", "missing"):
         pass

@@ -18,10 +18,14 @@ While its buffer is full, the member does not poll, so the library's queue fills
 must poll for callbacks, and for other partitions if it can deliver none of its records. Then it discards the newest
 records of a partition, which is *suspended*: not fetched until those records are the next to deliver.
 
+The member also applies `auto_offset_reset` itself, because the library would not tell what it skips. At an offset that
+is out of range, the library sends an event and stops the partition. It then refuses seeks, until that is *reassigned*.
+
 A *worker* is a member in a pool of processes, and has lower limits on its memory. `calls.allowance()` is the number of
 seconds that the application's current call may still wait for the cluster. `backend.Member` documents public methods.
 """
 
+import re
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
@@ -35,6 +39,7 @@ from kafkalite import model
 from kafkalite.backend import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.common import calls
 from kafkalite.common.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES, count_to_take
+from kafkalite.common.skips import reset_offset
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.turns import first_turns
 from kafkalite.config import INT64_MAX, SETTINGS
@@ -101,9 +106,9 @@ AUTO_COMMIT_SECONDS: Final = 1.0
 """How long an automatic commit waits for a kafkalite server."""
 _TRANSIENT: Final = FencedMemberError, KafkaTimeoutError, NotEnoughReplicasError, UnknownTopicError
 """Errors of an automatic commit that are only logged. The next commit covers its offsets."""
-_NOT_FETCHING: Final = client_code("STATE"), client_code("UNKNOWN_PARTITION")
-"""Errors of a seek in a partition that the library has not started yet, or has just lost."""
 _DELETED: Final = UnknownPartitionError, UnknownTopicError
+_TRUNCATED: Final = re.compile(r"log truncation detected .* broker end offset is (\d+)")
+"""The library's event for a log that a new leader has truncated (KIP-320). Only its text has the offset."""
 
 
 class _FirstTurn(NamedTuple):
@@ -155,6 +160,8 @@ class KafkaMember:
         """The offsets to which the library has yet to move partitions. Their messages are dropped until then."""
         self._suspended: set[PartitionKey] = set()
         """The partitions in `_moving` that wait until their discarded records are needed."""
+        self._out_of_range: set[PartitionKey] = set()
+        """The partitions that the library has stopped. They are reset once their fetched records are delivered."""
         self._requested_ends: Mapping[PartitionKey, int] | None = None
         """The `ends` with which the caller last asked for records."""
 
@@ -299,18 +306,9 @@ class KafkaMember:
         resets: dict[PartitionKey, int] = {}
         for committed in committed_offsets:
             key = (committed.topic, committed.partition)
-            first, end = bounds[key]
-            # An offset within an open transaction is valid too, but the high watermark takes another request.
-            if first <= committed.offset <= end or end < committed.offset <= self.bounds(key)[1]:
-                starts[key] = committed.offset
-                continue
-            if self._reset == "error":
-                raise OffsetOutOfRangeError(
-                    f"there is no valid offset for {committed.topic!r}, partition {committed.partition}, and "
-                    "auto_offset_reset='error': commit one, or pass 'earliest' or 'latest'"
-                )
-            is_latest = self._reset == "latest" and key in self._original  # all records of an added partition are new
-            starts[key] = resets[key] = end if is_latest else first
+            starts[key] = self._start_of(key, committed.offset, bounds[key])
+            if starts[key] != committed.offset:
+                resets[key] = starts[key]
 
         for key, offset in resets.items():
             self._record_start(key, offset)
@@ -320,6 +318,25 @@ class KafkaMember:
                 backlogged[0], Deadline(FIRST_TURN_PAUSE_SECONDS), Deadline(FIRST_TURN_SECONDS)
             )
         return starts
+
+    def _start_of(self, key: PartitionKey, committed: int, bounds: tuple[int, int]) -> int:
+        """Return a partition's starting offset. `committed` is negative if the group has none."""
+        log_start, end = bounds
+        if committed < 0 and key in self._original:
+            return end if self._reset == "latest" else log_start
+
+        offset = max(committed, 0)  # All records of an added partition are new.
+        if offset < log_start and self._reset == "error":
+            return offset  # Only reading raises for removed records, so that the user can seek past them.
+        return self._valid_offset(key, offset, bounds, "earliest" if committed < 0 else self._reset)
+
+    def _valid_offset(self, key: PartitionKey, offset: int, bounds: tuple[int, int], policy: str) -> int:
+        """Return an offset, or its replacement if it is out of range. May raise `OffsetOutOfRangeError`."""
+        log_start, end = bounds
+        # An offset within an open transaction is valid too, but the high watermark takes another request.
+        if offset >= log_start and (offset <= end or offset <= self.bounds(key)[1]):
+            return offset
+        return reset_offset(self.group_id, model.TopicPartition(*key), offset, bounds, policy)
 
     def _record_start(self, key: PartitionKey, offset: int) -> None:
         """Have `sync` commit where a partition without a valid offset starts, even if auto-commit is off."""
@@ -366,6 +383,7 @@ class KafkaMember:
             self.has_forfeited = True
         self.paused.difference_update(keys)
         self._suspended.difference_update(keys)
+        self._out_of_range.difference_update(keys)
         self._first_turn = None
         if not self._is_leaving:
             self._apply_pauses()  # otherwise a partition could still be paused when it comes back
@@ -432,7 +450,10 @@ class KafkaMember:
         self._make_room()
         self._suspended = {key for key in self._suspended if not self._is_starved(key)}
         self._apply_pauses()
-        self._apply_seeks()
+        if self._out_of_range:
+            self._reset_out_of_range()
+        if stopped := self._apply_seeks():
+            self._reassign(stopped)
 
         if self._unstarted:
             unstarted = self._unstarted
@@ -441,6 +462,58 @@ class KafkaMember:
         if self._subscription.patterns and clock.monotonic() - self._subscribed_at > GROWTH_SECONDS:
             with suppress(KafkaTimeoutError):
                 self._subscribe()
+
+    def _reset_out_of_range(self) -> None:
+        """Apply `auto_offset_reset` to the stopped partitions that have no records buffered or in flight."""
+        for key in sorted(self._out_of_range.difference(self._buffer, self.paused)):
+            try:
+                self._reset_partition(key)
+            except KafkaTimeoutError:  # The next fetch retries.
+                return
+            except _DELETED:
+                self._go_to(key, self.positions[key])
+            except OffsetOutOfRangeError as error:
+                if self._error is None:
+                    self._error = error
+
+    def _reset_partition(self, key: PartitionKey) -> None:
+        name, _ = key
+        self._restart_replaced(self._replaced([self._topics[name]]))
+        offset = self._next_to_fetch(key)
+        new_offset = self._valid_offset(key, offset, self._visible_bounds([key])[key], self._reset)
+
+        self._out_of_range.discard(key)
+        if new_offset == offset:
+            self._moving[key] = offset
+            return
+        self._delivered.pop(key, None)
+        self._go_to(key, new_offset)
+        self._record_start(key, new_offset)
+
+    def _next_to_fetch(self, key: PartitionKey) -> int:
+        """Return the offset after a partition's records that are buffered or were delivered."""
+        if key in self._moving:
+            return self._moving[key]
+
+        offsets = [self.positions[key], self._ends.get(key, 0)]
+        if key in self._buffer:
+            offsets.append(self._buffer.end_offset(key))
+        delivered = self._delivered.get(key)
+        if delivered is not None:
+            offsets.append(delivered.columns.offsets[-1] + 1)
+        return max(offsets)
+
+    def _reassign(self, stopped: Collection[PartitionKey]) -> None:
+        """Restart the partitions in which the library has just refused a seek. This causes no rebalance."""
+        keys = stopped if self._is_cooperative else self.owned.keys()
+        partitions = [TopicPartition(*key, self._next_to_fetch(key)) for key in keys]
+        if self._is_cooperative:
+            self._consumer.incremental_unassign(partitions)
+            self._consumer.incremental_assign(partitions)
+        else:
+            self._consumer.assign(partitions)
+        for key in stopped:
+            del self._moving[key]
 
     def _must_poll(self) -> bool:
         """Return whether the library must be polled although the buffer is full."""
@@ -566,12 +639,27 @@ class KafkaMember:
             if error.code() == client_code("PARTITION_EOF"):
                 if key not in self._moving:
                     self._ends[key] = event.offset()
+            elif error.code() == client_code("AUTO_OFFSET_RESET"):
+                self._on_stopped(key, error)
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
                 rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
             else:
                 failed = _member_failure(error, self._name)
                 if self._error is None and not isinstance(failed, KafkaTimeoutError):  # The library retries a timeout.
                     self._error = failed
+
+    def _on_stopped(self, key: PartitionKey, error: KafkaError) -> None:
+        """Handle the event with which the library stops a partition."""
+        if key not in self.positions:
+            return
+        truncation = _TRUNCATED.search(error.str())
+        if truncation is None:
+            self._out_of_range.add(key)
+        elif self._reset == "error":
+            self._error = failure(error, self._name)
+        else:
+            self._delivered.pop(key, None)
+            self._go_to(key, min(self.positions[key], int(truncation[1])))
 
     def _skip_control_records(self) -> None:
         """Advance the positions of fully read partitions past records that are never delivered."""
@@ -587,17 +675,16 @@ class KafkaMember:
         """
         full = self._suspended | (self.paused & self._applied_pauses)
         for key in self.paused - full:
-            if self._buffer.count(key) < self._max_poll_records:
-                continue
-            full.add(key)
-            if self._config.is_worker:
-                # A worker pauses its partitions all the time. The library takes up to a second to notice that one is
-                # resumed, unless a seek follows.
-                self._moving.setdefault(key, self._buffer.end_offset(key))
+            if self._buffer.count(key) >= self._max_poll_records:
+                full.add(key)
 
         if self._first_turn is not None and self._first_turn.pause_others.passed() and self._buffer.total_count():
             full |= self.owned.keys() - {self._first_turn.key}
         if full != self._applied_pauses:
+            # A seek follows each pause. Without one, the library takes up to a second to notice that a partition is
+            # resumed. A pause may also drop the event of a stopped partition, which a refused seek then reveals.
+            for key in full - self._applied_pauses:
+                self._moving[key] = self._next_to_fetch(key)
             self._consumer.pause([TopicPartition(*key) for key in full - self._applied_pauses])
             self._consumer.resume([TopicPartition(*key) for key in (self._applied_pauses - full) & self.owned.keys()])
             self._applied_pauses = full
@@ -830,18 +917,23 @@ class KafkaMember:
         self._buffer.drop(key)
         self._ends.pop(key, None)
         self._suspended.discard(key)
+        self._out_of_range.discard(key)
         self._moving[key] = offset
         self._apply_seeks()
 
-    def _apply_seeks(self) -> None:
-        """Seek the partitions in `_moving` that are being fetched. One that is not started yet stays for later."""
+    def _apply_seeks(self) -> list[PartitionKey]:
+        """Seek the partitions in `_moving`. Return those that stay there because they are stopped or not started."""
+        stopped = []
         for key in self._moving.keys() - self._suspended - self._applied_pauses:
             try:
                 self._consumer.seek(TopicPartition(*key, self._moving[key]))
                 del self._moving[key]
             except KafkaliteError as error:
-                if code_of(error) not in _NOT_FETCHING:
+                if code_of(error) == client_code("STATE"):
+                    stopped.append(key)
+                elif code_of(error) != client_code("UNKNOWN_PARTITION"):  # The library has just lost that partition.
                     raise
+        return stopped
 
     def bounds(self, partition: PartitionKey) -> tuple[int, int]:
         name, number = partition
@@ -999,7 +1091,7 @@ def _new_consumer(
         group_id=config.group_id,
         enable_auto_commit=False,
         enable_partition_eof=True,
-        auto_offset_reset=settings["auto_offset_reset"],
+        auto_offset_reset="error",
         max_poll_interval_ms=min(poll_interval_ms, MAX_POLL_INTERVAL_MS),
         **values,
     )

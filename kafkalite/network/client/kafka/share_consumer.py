@@ -10,20 +10,30 @@ the next records.
 
 import threading
 from collections.abc import Callable, Collection, Mapping
+from contextlib import closing
 from itertools import groupby, islice
 from typing import Any, Final, NoReturn
 
 import confluent_kafka
 from confluent_kafka import admin as kafka
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds
-from kafkalite.errors import InvalidRequestError, StorePermissionError, UnsupportedError
+from kafkalite import interrupts
+from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds, Topics
+from kafkalite.common.skips import warn_of_removed_jobs
+from kafkalite.errors import InvalidRequestError, KafkaliteError, StorePermissionError, UnsupportedError
 from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
+from kafkalite.network.client.connection import SETUP_TIMEOUT, ClusterConnection
 from kafkalite.network.client.failure import failure, translated, unsupported
 from kafkalite.network.client.kafka.cluster import CALL_SECONDS, KafkaCluster, config_changes
 from kafkalite.network.client.kafka.hanging_calls import returns_within
 from kafkalite.network.client.kafka.reader import run_of
+from kafkalite.network.protocol.apis.describe_share_group_offsets import (
+    DESCRIBE_SHARE_GROUP_OFFSETS,
+    DescribeShareGroupOffsetsRequest,
+    RequestGroup,
+    ResponseTopic,
+)
 from kafkalite.noop import never
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -33,6 +43,8 @@ WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a canceled task are noticed."""
 CLOSE_SECONDS: Final = 30.0
 """How long a member that leaves waits for its consumer to close. This is the default of Kafka's Java client."""
+OFFSETS_VERSION: Final = 1
+"""The first version of DescribeShareGroupOffsets that has the lag (KIP-1226)."""
 LOCK_DURATION: Final = "share.record.lock.duration.ms"
 DELIVERY_LIMIT: Final = "share.delivery.count.limit"
 GROUP_CONFIGS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
@@ -58,7 +70,9 @@ class KafkaShareMember:
 
     member_id = ""
 
-    def __init__(self, cluster: KafkaCluster, config: ShareConfig) -> None:
+    def __init__(
+        self, cluster: KafkaCluster, connection: ClusterConnection, topics: Topics, config: ShareConfig
+    ) -> None:
         if not cluster.offers_share_groups:  # 4.1 rejects about half of the member ids that the client generates
             raise UnsupportedError(
                 f"share groups on {cluster.name} require Apache Kafka 4.2 or later: upgrade it, {_INSTEAD}"
@@ -69,6 +83,8 @@ class KafkaShareMember:
             raise unsupported("priority for share groups", f"omit priority=, {_INSTEAD}")
 
         self._cluster = cluster
+        self._connection = connection
+        self._topics = topics
         self._config = config
         self._name = f"share group {config.group_id!r}"
         self._sources = {source.topic.name: source for source in config.sources}
@@ -137,8 +153,36 @@ class KafkaShareMember:
 
         self._cluster.await_change(is_visible, self._name)
 
+    def _stored_offsets(self) -> list[ResponseTopic]:
+        """Return the group's progress in the member's topics. The client library has no call for that."""
+        group_id = self._config.group_id
+        request = DescribeShareGroupOffsetsRequest(groups=[RequestGroup(group_id=group_id, topics=None)])
+        deadline = Deadline(SETUP_TIMEOUT)
+        with closing(self._connection.open_coordinator(group_id, deadline)) as link:
+            response = link.call(DESCRIBE_SHARE_GROUP_OFFSETS, request, deadline, OFFSETS_VERSION)
+        return [topic for group in response.groups for topic in group.topics if topic.topic_name in self._sources]
+
+    def _warn_of_removed(self) -> None:
+        """Warn of the partitions in which the group has more unfinished offsets than the log has left.
+
+        The start offset would not show that, because the stored one may be before records that are finished.
+        """
+        for topic in self._stored_offsets():
+            lags = {entry.partition_index: entry.lag for entry in topic.partitions if entry.lag > 0}
+            bounds = self._topics.bounds(self._sources[topic.topic_name].topic, list(lags))
+            for number, (log_start, end) in bounds.items():
+                first = end - lags[number]
+                if first < log_start:
+                    partition = TopicPartition(topic.topic_name, number)
+                    warn_of_removed_jobs(self._config.group_id, partition, first, log_start - 1)
+
     def join(self) -> None:
         self._configure_group()
+        # The broker skips removed records without telling its client, so look before the first fetch. A failure must
+        # not prevent joining: a new cluster has no coordinator yet.
+        with interrupts.suppress(OSError, KafkaliteError):
+            self._warn_of_removed()
+
         consumer = self._cluster.client(
             ShareConsumer, group_id=self._config.group_id, share_acknowledgement_mode="explicit", max_poll_records=1
         )

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
 from kafkalite.common.shapes import require
+from kafkalite.common.skips import warn_of_removed_jobs
 from kafkalite.errors import FencedMemberError, KafkaTimeoutError, NotLeaderError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import batch
@@ -160,6 +161,8 @@ class ServerShareMember:
         if response.is_acknowledged:
             exchange.is_acknowledged = True
         exchange.archived_count += response.archived_count
+        if response.removed:
+            self._warn_of_removed(response)
         for span in response.refused:
             refused = Acknowledgement(span.first, span.last, AcknowledgeType(ACKNOWLEDGE_TYPES[span.type]))
             exchange.refused.append((TopicPartition(span.topic, span.partition), refused))
@@ -169,6 +172,10 @@ class ServerShareMember:
             fetched = Fetched(self._sources[data.topic], data.partition, columns, header.leader_epoch, False)
             record_bytes = len(data.records) // header.count
             exchange.acquired.append(AcquiredBatch(fetched, data.delivery_count, until_ms, record_bytes))
+
+    def _warn_of_removed(self, response: ShareResponse) -> None:
+        for span in response.removed:
+            warn_of_removed_jobs(self._group_id, TopicPartition(span.topic, span.partition), span.first, span.last)
 
     @staticmethod
     def _lose_locks(exchange: Exchange) -> None:
@@ -233,6 +240,7 @@ class ServerShareMember:
         fields = {"member_id": member_id, "acknowledgements": _ranges(exchange), "timeout_ms": int(1000 * timeout)}
         response = self._connection.call(SHARE, self._request(ShareAction.ACKNOWLEDGE, **fields), timeout)
         exchange.archived_count += response.archived_count
+        self._warn_of_removed(response)
 
     def end_offsets(self) -> dict[TopicPartition, int]:
         return self._by_partition(ShareAction.END_OFFSETS)

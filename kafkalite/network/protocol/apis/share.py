@@ -18,6 +18,7 @@ from kafkalite.formats.codec.fields import (
     String,
     Struct,
     Uuid,
+    field,
 )
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.extension import FIRST_KEY, ErrorDetails
@@ -69,6 +70,15 @@ class OffsetRange(Struct):
     type: Int8
     delay_ms: Int64 = 0
     message: Bytes | None = None
+
+
+class RemovedRange(Struct):
+    """Offsets `first` to `last`, which were removed from the log before the group had finished all of them."""
+
+    topic: String
+    partition: Int32
+    first: Int64
+    last: Int64
 
 
 class PartitionNumber(Struct):
@@ -141,6 +151,7 @@ class ShareResponse(Struct):
     """WAIT: whether all records before `ends` are finished."""
     numbers: Sequence[PartitionNumber] = ()
     partitions: Sequence[PartitionState] = ()
+    removed: Sequence[RemovedRange] = field("1+", tag=0, default=())
 
 
 SHARE = Api(FIRST_KEY + 4, ShareRequest, ShareResponse, first=1, last=1, flexible=0)

@@ -37,6 +37,7 @@ from kafkalite.network.protocol.apis.share import (
     OffsetRange,
     PartitionNumber,
     PartitionState,
+    RemovedRange,
     ShareAction,
     ShareRequest,
     ShareResponse,
@@ -183,7 +184,15 @@ def _run_exchange(member: LocalShareMember, request: ShareRequest, call: Call, m
         refused=refused,
         archived_count=exchange.archived_count,
         acquired=[_encode(batch) for batch in exchange.acquired],
+        removed=_removed_ranges(exchange) if exchange.removed else (),
     )
+
+
+def _removed_ranges(exchange: Exchange) -> list[RemovedRange]:
+    return [
+        RemovedRange(topic=topic, partition=number, first=first, last=last)
+        for (topic, number), first, last in exchange.removed
+    ]
 
 
 def _acknowledgements(request: ShareRequest) -> dict[TopicPartition, list[Acknowledgement]]:
@@ -266,7 +275,7 @@ def _acknowledge_for(request: ShareRequest, call: Call) -> ShareResponse:
     member = LocalShareMember(call.broker.engine, _config(request, call), charge=call.charge)
     exchange = Exchange(_acknowledgements(request))
     member.acknowledge_for(request.member_id, exchange, _timeout(request))
-    return ShareResponse(archived_count=exchange.archived_count)
+    return ShareResponse(archived_count=exchange.archived_count, removed=_removed_ranges(exchange))
 
 
 def _inspect(request: ShareRequest, call: Call) -> ShareResponse:

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite import config
 from kafkalite.backend import Acknowledgement, AcknowledgeType
 from kafkalite.common.operation import Operation
+from kafkalite.common.skips import warn_of_removed_jobs
 from kafkalite.common.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
@@ -32,6 +33,7 @@ from kafkalite.local.share_groups.member import report_archived
 from kafkalite.local.share_groups.membership import Client, group_epoch, raise_epoch
 from kafkalite.local.share_groups.state import PROBE_MS, SharePartitionKey, ShareState, ShareStep
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired
+from kafkalite.model import TopicPartition
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError, code_of
 from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
@@ -325,6 +327,8 @@ class ServedMember:
     def _commit(self, step: ShareStep) -> None:
         self._engine.commit(Operation(decide=self._state.decide(step)))
         report_archived(self.group_id, step)
+        for key, first, last in step.removed:  # Kafka's protocol cannot tell the client.
+            warn_of_removed_jobs(self.group_id, TopicPartition(key.topic.name, key.partition), first, last)
         if step.freed:
             self._engine.wakeup.notify([key.log_id for key in step.freed])
 
