@@ -13,7 +13,7 @@ from typing import Final
 
 from kafkalite.api.store import Store
 from kafkalite.config import MIB
-from kafkalite.errors import DeliveryError
+from kafkalite.errors import DeliveryError, OffsetOutOfRangeError
 from kafkalite.noop import always
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.workers.attempt import Attempt, Outcome
@@ -67,7 +67,7 @@ class Dispatcher:
                     self.work.sends.disable()
                 link.send(Ready())
                 self._process()
-        except DeliveryError as error:
+        except (DeliveryError, OffsetOutOfRangeError) as error:
             # A new worker would fail in the same way, and use up the attempts of its records.
             fail_pool(link, str(error), error)
             raise

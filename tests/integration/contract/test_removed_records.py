@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from kafkalite.errors import WorkerError
+from tests.integration.workers import worker_handlers as handlers
 from tests.unit.contract.kit import blocking_only, only
 
 PROGRAM = """
@@ -49,3 +51,17 @@ def test_the_warning_reaches_standard_error(store: kafkalite.Store, target: str,
     result = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True, text=True)
 
     assert result.stderr.count("offsets 1 to 3 were removed") == 1
+
+
+@pytest.mark.full
+@only("file", "served")
+@blocking_only("asyncio has no `run`")
+def test_a_pool_that_may_not_skip_records_fails(store: kafkalite.Store) -> None:
+    topic = store.topic("t")
+    topic.append_many([b"x"] * 10)
+    store.admin.alter_offsets("g", {kafkalite.TopicPartition("t", 0): 2})
+    topic.delete_records({0: 8})
+    group = store.consumer_group("g", topic, auto_offset_reset="error")
+
+    with pytest.raises(WorkerError, match="2 to 7"):
+        group.run(handlers.handle, workers=1, until="end")
