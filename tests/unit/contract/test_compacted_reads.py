@@ -121,8 +121,8 @@ def test_a_change_of_the_policy_hides_no_key(store: Store, read: Read, before: A
 @only("served")
 @every_read
 def test_a_policy_that_the_reader_never_sees_hides_no_key(store: Store, target: str, read: Read) -> None:
-    topic = table(store)
-    topic.alter(cleanup_policy="delete")
+    topic = store.topic("prices", key=int)
+    write(topic, KEYS, b"old")
 
     def compact_once() -> None:
         with kafkalite.connect(target) as other:

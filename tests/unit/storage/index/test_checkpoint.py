@@ -545,3 +545,20 @@ def test_a_key_whose_deletion_was_compacted_away_since_does_not_come_back(
         assert store.check().ok
         assert [record.key for record in store.topic("t").items()] == [b"kept", b"other"]
     assert recoveries == [True]
+
+
+def test_a_compaction_before_the_checkpoint_is_still_known_to_readers(
+    path: Path, monkeypatch: pytest.MonkeyPatch, recoveries: Recoveries
+) -> None:
+    store = kafkalite.connect(path)
+    topic = store.topic("t", cleanup_policy="compact")
+    topic.append_many([b"old", b"new"], keys=[b"k", b"k"])
+    store.compact()
+    topic.alter(cleanup_policy="delete")
+    take(store)
+    cut(store, monkeypatch)
+
+    with kafkalite.connect(path) as store:
+        topics = store._backend.topics
+        assert topics.replacement_ends(topics.get("t"), {0: 0}) == {0: 2}
+    assert recoveries == [True]
