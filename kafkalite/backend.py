@@ -337,6 +337,8 @@ class Member(Protocol[P]):
     """
     busy: set[P]
     """The partitions whose revocation a local member postpones, while the others continue. A worker changes it."""
+    sought: set[P]
+    """The partitions for which `seek` was called, even if that is committed. A pool's worker clears this set."""
 
     @property
     def member_id(self) -> str:

@@ -12,6 +12,7 @@ The supervisor keeps the `History` of the records that have failed, so a partiti
 waits for its retry. It has no history of other pools; `marks` tell of their crashes.
 
 A *mark* is metadata that is committed with an offset before certain records run (`marks`). The next commit removes it.
+With order by key, the metadata also lists the finished records after the offset (`finished_note`).
 A *burst* is a run with until="end". `ends` are the offsets at which it stops reading, and are None in any other run.
 """
 
@@ -33,27 +34,28 @@ from kafkalite.backend import MemberOffsets, Subscription
 from kafkalite.common import retry_note
 from kafkalite.common.backoff import Backoff
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
+from kafkalite.log import rarely
 from kafkalite.model import Record, TopicPartition
 from kafkalite.noop import always
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
+from kafkalite.workers import finished_note
 from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.burst import Burst
 from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure, failure_with_stack
 from kafkalite.workers.history import NO_HISTORY, BatchLimit, History, PartitionHistory
 from kafkalite.workers.key_order import WINDOW_RECORDS, KeyOrder
 from kafkalite.workers.link import SupervisorLink
-from kafkalite.workers.marks import NO_MARK, RANGE_RECORDS, Mark, Marks
+from kafkalite.workers.marks import RANGE_RECORDS, Mark, Marks
 from kafkalite.workers.messages import (
     BatchFailed,
-    FinishedAhead,
     HistoryRequest,
     Job,
     Retrying,
     TurnRequest,
     position_text,
 )
-from kafkalite.workers.order import Ends, Order, Taken
+from kafkalite.workers.order import Ends, Order, Taken, owns
 from kafkalite.workers.partition_order import PartitionOrder
 from kafkalite.workers.reporting import fail_pool, give_up, log_failure
 from kafkalite.workers.suspects import MAX_CRASHES
@@ -92,6 +94,8 @@ class _PartitionState:
     topic_id: bytes
     log_id: int
     history: PartitionHistory
+    already_finished: set[int]
+    """With order by key: the offsets that previous owners have finished, and that this worker has yet to skip."""
     conflicts: int = 0
     """This and the next two count the reruns since the last progress that have used no attempt, by cause."""
     error_reruns: int = 0
@@ -209,8 +213,6 @@ class ConsumerWork:
             return self._taken[attempt].partition in partitions
 
         try:
-            if self._job.handling.orders_by_key and not is_lost:
-                self._running.drain(is_released, partial(self._take_remaining, partitions))
             self._running.wait_for(is_released)
         except Exception:
             # A member on a connection gives up the partitions before it raises this error again.
@@ -228,11 +230,19 @@ class ConsumerWork:
         self._run_callback(callback, group, names)
 
     def _run_callback(self, callback: Callback | None, group: Any, names: list[TopicPartition]) -> None:
-        if callback is not None:
+        if callback is None:
+            return
+
+        sought = self._member().sought
+        sought.clear()
+        try:
             with self._order.showing_positions():
                 callback(group, names)
-            # After a `seek`, the partition's next records must not run beside its earlier ones.
-            self._running.wait_for(lambda attempt: not self._order.is_current(self._taken[attempt]))
+        finally:
+            for partition in sought.intersection(self._states):
+                self._states[partition].already_finished.clear()
+        # After a `seek`, the partition's next records must not run beside its earlier ones.
+        self._running.wait_for(lambda attempt: not self._order.is_current(self._taken[attempt]))
 
     def checkpoint(self) -> None:
         """Commit the positions, and remove the marks of the in-flight records: a kill would not be their fault."""
@@ -245,15 +255,12 @@ class ConsumerWork:
         """Tell the next owner of these partitions that there was no crash, and which records it need not repeat."""
         positions = self._order.positions()
         for partition in partitions:
-            if partition in positions and not self._link.is_aborted:
+            if partition not in positions:
+                continue
+            if not self._link.is_aborted:
                 self._marks.withdraw(partition, positions[partition])
-
-        for partition, offsets in self._order.finished_ahead().items():
-            if partition in partitions and self.sends.try_flush():
-                state = self._states[partition]
-                inherited = (offset for offset in state.history.finished_ahead if offset >= positions[partition])
-                self._link.send(FinishedAhead(state.log_id, offsets.union(inherited)))
-                self._marks.sign(partition, positions[partition])
+            if self._finished_note(partition, positions[partition]):
+                self._marks.commit_again(partition, positions[partition])
 
     # Commits outside of transactions. If one fails, the work continues, and a crash repeats more records.
 
@@ -276,13 +283,44 @@ class ConsumerWork:
             return False
 
         try:
-            self._member().commit(offsets, metadata, is_explicit=bool(metadata))
+            self._commit_with_finished(offsets, metadata)
         except errors.FencedMemberError:
             return False
         except errors.KafkaliteError as error:
             self._link.log(logging.WARNING, f"offsets were not committed: {error}")
             return False
         return True
+
+    def _commit_with_finished(self, offsets: Mapping[Any, int], metadata: Mapping[Any, str]) -> None:
+        """Commit offsets, and add the finished records after them to their metadata, unless the broker refuses that."""
+        commit = partial(self._member().commit, offsets, is_explicit=bool(metadata))
+        extended = dict(metadata)
+        for partition, offset in offsets.items():
+            if note := self._finished_note(partition, offset):
+                extended[partition] = metadata.get(partition, "") + note
+
+        try:
+            commit(extended)
+        except errors.KafkaliteError as error:
+            if extended == metadata or isinstance(error, (errors.FencedMemberError, *_OUTAGES)):
+                raise
+            commit(metadata)
+            rarely.warning(
+                "finished records may run again after a stop, because their offsets were not stored: %s; "
+                "check that the broker's offset.metadata.max.bytes is at least 4096",
+                error,
+            )
+
+    def _finished_note(self, partition: Hashable, position: int) -> str:
+        """Return the note of a partition's finished records from this position on, or "" if there are none."""
+        member = self._member()
+        state = self._states.get(partition)
+        if state is None or not owns(member, partition, state.topic_id):
+            return ""
+
+        _, number = member.owned[partition]
+        finished = state.already_finished | self._order.finished_ahead(partition)
+        return finished_note.encode(state.topic_id, number, position, finished)
 
     # Taking records
 
@@ -340,16 +378,6 @@ class ConsumerWork:
             self._commit_positions()  # At the end, the member has passed the offsets that have no records.
         return not self._burst.is_over(member)
 
-    def take_remaining(self) -> Attempt | None:
-        return self._take_remaining(self._states)
-
-    def _take_remaining(self, partitions: Collection[Hashable]) -> Attempt | None:
-        while not self._link.is_aborted and (taken := self._order.take_remaining(partitions)):
-            attempt = self._new_attempt(taken)
-            if attempt is not None:
-                return attempt
-        return None
-
     def _prepare_take(self, partition: Hashable) -> int:
         """Load a partition's state if necessary. Return how many of its records to take, or 0 to choose again."""
         member = self._member()
@@ -361,7 +389,12 @@ class ConsumerWork:
         topic, _ = member.owned[partition]
         state = self._states.get(partition)
         if state is None or state.topic_id != topic.topic_id:
-            state = self._states[partition] = self._load_state(partition)
+            try:
+                state = self._states[partition] = self._load_state(partition)
+            except _OUTAGES as error:
+                self._link.log(logging.WARNING, f"waiting to read which records are finished: {error}")
+                clock.sleep(OUTAGE_SECONDS)
+                return 0
 
         if self._full_size == 1 or self._marks.is_searching(partition, member.positions[partition]):
             return 1
@@ -376,28 +409,37 @@ class ConsumerWork:
         position = member.positions[partition]
         log_id = self._link.log_id(topic.name, number, topic.topic_id)
 
-        mark = NO_MARK
-        with suppress(errors.KafkaliteError):  # Then one crash is not counted.
-            mark = Mark.parse(*member.committed_metadata(partition))
-        if mark.offset != position:
-            mark = NO_MARK
+        metadata = self._metadata_at(partition, position)
+        mark = Mark.parse(position, metadata)
         self._marks.load(partition, mark)
 
         is_own_mark = self._marks.is_own(mark)
         request = HistoryRequest(log_id, position, earlier_crashes=0 if is_own_mark else mark.crashes)
         history = self._link.ask(request) or PartitionHistory()
-        if history.finished_ahead and not is_own_mark:
-            # Another pool may have repeated a key's earlier records, and then its later ones must follow again.
-            history.finished_ahead = frozenset()
-            self._link.send(FinishedAhead(log_id, frozenset()))
-        return _PartitionState(topic.topic_id, log_id, history)
+
+        finished: set[int] = set()
+        if self._job.handling.orders_by_key and partition not in member.seek_offsets:
+            finished = finished_note.decode(topic.topic_id, number, position, metadata)
+        return _PartitionState(topic.topic_id, log_id, history, finished)
+
+    def _metadata_at(self, partition: Hashable, position: int) -> str:
+        """Return the metadata of a partition's committed offset, or "" if that is not this position."""
+        try:
+            offset, metadata = self._member().committed_metadata(partition)
+        except errors.KafkaliteError:
+            if self._job.handling.orders_by_key:
+                # This worker could repeat a key's earlier record, and the next one skip the key's later records.
+                raise
+            return ""  # Then one crash is not counted.
+        return metadata if offset == position else ""
 
     def _new_attempt(self, taken: Taken) -> Attempt | None:
         """Return an attempt at records. Otherwise give them back: the first is not due yet, or gets no attempt."""
         state = self._states[taken.partition]
         offset = taken.offset
-        if offset in state.history.finished_ahead:
+        if offset in state.already_finished:
             self._finish(taken, 1)
+            state.already_finished.remove(offset)
             return None
 
         history = state.history.of(offset)

@@ -92,7 +92,7 @@ class Dispatcher:
             while link.is_retired and self._running:
                 self._apply_outcomes(POLL_SECONDS)
                 self.work.maintain()
-            self.drain(always, self.work.take_remaining)
+            self.wait_for(always)
         except BaseException:
             # A child that the handler has forked also exits through here, and must not touch the parent's records.
             if self._forks == lifecycle.forks:
@@ -163,22 +163,6 @@ class Dispatcher:
 
     def wait_for(self, is_awaited: Callable[[Attempt], bool]) -> None:
         while any(map(is_awaited, self._running)):
-            self._apply_outcomes(POLL_SECONDS)
-
-    def drain(self, is_awaited: Callable[[Attempt], bool], take_remaining: Callable[[], Attempt | None]) -> None:
-        while True:
-            may_continue = not self._link.is_aborted and not self._link.is_retired
-            has_room = self._has_room()
-            if may_continue and has_room:
-                attempt = take_remaining()
-                if attempt is not None:
-                    self._start(attempt)
-                    continue
-
-            # Without room, it is not known yet whether records remain.
-            needs_room = may_continue and not has_room and bool(self._running)
-            if not needs_room and not any(map(is_awaited, self._running)):
-                return
             self._apply_outcomes(POLL_SECONDS)
 
     @contextmanager

@@ -51,8 +51,6 @@ class PartitionHistory:
 
     records: dict[int, History] = field(default_factory=dict)
     batch_limit: BatchLimit | None = None
-    finished_ahead: frozenset[int] = frozenset()
-    """With order by key: the offsets that the previous owner has finished after its first unfinished record."""
 
     def of(self, offset: int) -> History:
         """Return the history of a record, which is empty for most."""

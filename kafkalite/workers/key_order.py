@@ -10,6 +10,9 @@ first, so that a frequent key, which limits how fast the window moves, never wai
 A finished record keeps its key until the sends so far are stored. If one of them fails, the record runs again, and the
 output of the key's next record must not be stored before that. Other keys run meanwhile, so many records share a flush.
 
+A commit cannot pass 10, so it lists the finished records after it in a `finished_note`. The partition's next owner
+skips those. That is why a stop or a rebalance has to wait only for the running calls.
+
 The member's own position is the end of the window. So its automatic commits must be off.
 
 `order.Order` documents the public methods of `KeyOrder`.
@@ -67,8 +70,6 @@ class _Window:
     """The unfinished records of each key, after any finished one that still keeps the key."""
     uncommitted_count: int = 0
     """The number of finished records between the committed offset and the first entry."""
-    last_started: int = -1
-    """The highest sequence number of a record that has started."""
 
     def room(self) -> int:
         return self.max_records - len(self.entries) - self.uncommitted_count
@@ -110,28 +111,7 @@ class KeyOrder:
             return None
 
         _, entry = heapq.heappop(self._runnable)
-        return self._start(entry)
-
-    def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
-        self._flush_held_keys()
-
-        # Only records before one that has started must still run. Otherwise the next owner would repeat that one.
-        limits = {window: window.last_started for window in self._windows.values() if window.partition in partitions}
-        # No commit can pass a record that waits for its retry, so running later ones would gain nothing.
-        for _, sequence, entry in self._delayed:
-            if entry.window in limits:
-                limits[entry.window] = min(limits[entry.window], sequence)
-
-        self._runnable.sort()  # A sorted list is a heap, and remains one when an item is removed.
-        for index, (sequence, entry) in enumerate(self._runnable):
-            if sequence < limits.get(entry.window, -1):
-                del self._runnable[index]
-                return self._start(entry)
-        return None
-
-    def _start(self, entry: _Entry) -> Taken:
         assert entry.taken is not None
-        entry.window.last_started = max(entry.window.last_started, entry.sequence)
         self._running[entry.taken] = entry
         return entry.taken
 
@@ -348,13 +328,11 @@ class KeyOrder:
             else:
                 self._drop(window)
 
-    def finished_ahead(self) -> dict[Hashable, frozenset[int]]:
-        offsets_by_partition = {}
-        for window in self._unfinished_windows():
-            offsets = frozenset(entry.offset for entry in window.entries if entry.taken is None)
-            if offsets:
-                offsets_by_partition[window.partition] = offsets
-        return offsets_by_partition
+    def finished_ahead(self, partition: Hashable) -> set[int]:
+        window = self._windows.get(partition)
+        if window is None or not self._is_live(window):
+            return set()
+        return {entry.offset for entry in window.entries if entry.taken is None}
 
     def release(self, partitions: Collection[Hashable]) -> None:
         for window in filter(None, map(self._windows.get, partitions)):
@@ -379,7 +357,6 @@ class KeyOrder:
     def showing_positions(self) -> Iterator[None]:
         member = self._member()
         window_ends = {window: member.positions[window.partition] for window in self._unfinished_windows()}
-        earlier_seeks = dict(member.seek_offsets)
         # With `is_consumed`, only the position moves, and the member's reader stays at the end of the window.
         for window in window_ends:
             member.confirm_up_to(window.partition, window.entries[0].offset, is_consumed=True)
@@ -389,8 +366,7 @@ class KeyOrder:
         finally:
             for window, end in window_ends.items():
                 partition = window.partition
-                has_new_seek = member.seek_offsets.get(partition) not in (None, earlier_seeks.get(partition))
-                if member.positions.get(partition) == window.entries[0].offset and not has_new_seek:
+                if member.positions.get(partition) == window.entries[0].offset and partition not in member.sought:
                     member.confirm_up_to(partition, end, is_consumed=True)
                 else:
                     self._drop(window)  # The callback has called `seek`.

@@ -62,10 +62,13 @@ class Marks:
         """The last marks of this worker."""
         self._pending: dict[Hashable, Mark] = {}
         """The marks, of any pool, whose records have had no outcome since."""
+        self._notes: dict[Hashable, tuple[int, str]] = {}
+        """The last notes of this worker, each with the offset of its record."""
 
     def load(self, partition: Hashable, mark: Mark) -> None:
         """Take the mark that a partition has when the worker begins it."""
         self._written.pop(partition, None)
+        self._notes.pop(partition, None)
         if mark.crashes:
             self._pending[partition] = mark
         if mark.crashes and not self.is_own(mark):
@@ -73,7 +76,7 @@ class Marks:
 
     def forget(self, partition: Hashable) -> None:
         """Forget a partition that the worker has given up."""
-        for marks in (self._searched, self._written, self._pending):
+        for marks in (self._searched, self._written, self._pending, self._notes):
             marks.pop(partition, None)
 
     def is_own(self, mark: Mark) -> bool:
@@ -121,8 +124,10 @@ class Marks:
     def annotate(self, partition: Hashable, position: int, note: str) -> None:
         """Commit a note about the record at a partition's position, after that record's mark if it has one."""
         mark = str(self._pending[partition]) if self.is_marked(partition, position) else ""
+        self._notes[partition] = (position, note)
         self._commit(partition, position, mark + note)
 
-    def sign(self, partition: Hashable, position: int) -> None:
-        """Commit a mark that counts no crash. The next owner sees from it that no other pool has had the partition."""
-        self._commit(partition, position, str(Mark(position, 0, position, self._pool_id)))
+    def commit_again(self, partition: Hashable, position: int) -> None:
+        """Commit a partition's position even if it has not moved, and keep the mark and the note of its record."""
+        offset, note = self._notes.get(partition, (position, ""))
+        self.annotate(partition, position, note if offset == position else "")

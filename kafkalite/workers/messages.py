@@ -197,13 +197,6 @@ class BatchFailed(NamedTuple):
     record_count: int
 
 
-class FinishedAhead(NamedTuple):
-    """With order by key: these records are finished, although the worker cannot commit their offsets."""
-
-    log_id: int
-    offsets: frozenset[int]
-
-
 class Hang(NamedTuple):
     """Where an overdue call is. This is the response to a `HangRequest`."""
 

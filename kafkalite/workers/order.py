@@ -47,9 +47,6 @@ class Order(Protocol):
     def take(self, ends: Ends) -> Taken | None:
         """Return records that may run now, or None. Does not wait."""
 
-    def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
-        """Return a record of these partitions that may run now, and precedes one that has started."""
-
     def is_current(self, taken: Taken) -> bool:
         """Return whether the records are still the worker's. The partition may have been lost or moved."""
 
@@ -80,11 +77,14 @@ class Order(Protocol):
     def record_commit(self) -> None:
         """Record that all positions are committed."""
 
-    def finished_ahead(self) -> dict[Hashable, frozenset[int]]:
-        """Return the offsets of the finished records after the position, for each partition that has any."""
+    def finished_ahead(self, partition: Hashable) -> set[int]:
+        """Return the offsets of the finished records after a partition's position."""
 
     def release(self, partitions: Collection[Hashable]) -> None:
         """Forget partitions that the member is giving up."""
 
     def showing_positions(self) -> AbstractContextManager[None]:
-        """Return a block in which the member's own positions are these, so that the user's callbacks may commit."""
+        """Return a block in which the member's own positions are these, so that the user's callbacks may commit.
+
+        At its end, the partitions in the member's `sought` start over.
+        """

@@ -65,9 +65,6 @@ class PartitionOrder:
         member.busy.add(partition)
         return taken
 
-    def take_remaining(self, partitions: Collection[Hashable]) -> Taken | None:
-        return None
-
     def is_current(self, taken: Taken) -> bool:
         member = self._member()
         return taken.is_owned_by(member) and member.positions[taken.partition] == self._positions_at_take[taken]
@@ -134,8 +131,8 @@ class PartitionOrder:
     def record_commit(self) -> None:
         """Do nothing: no record waits for a commit."""
 
-    def finished_ahead(self) -> dict[Hashable, frozenset[int]]:
-        return {}
+    def finished_ahead(self, partition: Hashable) -> set[int]:
+        return set()
 
     def release(self, partitions: Collection[Hashable]) -> None:
         for partition in partitions:

@@ -149,9 +149,6 @@ class ShareWork:
                 return attempt
         return None
 
-    def take_remaining(self) -> Attempt | None:
-        return None
-
     def _refill(self, free_seats: int, *, may_wait: bool) -> bool:
         """Acquire records, or wait for some. Return False if `take` has none to return."""
         # With concurrency, a record that has no seat could wait for a long time, while other workers are idle.

@@ -433,8 +433,6 @@ class Supervisor:
                 history.update(message.offset, attempts=message.attempts, due_ms=message.due_ms, exceeded_limit="")
             case messages.BatchFailed():
                 self._histories[message.log_id].halve_batch(message.offset, message.record_count)
-            case messages.FinishedAhead():
-                self._histories[message.log_id].finished_ahead = message.offsets
             case messages.Hang() if process in self._overdue:
                 self._overdue[process].record_hang(message)
             case messages.Handled():

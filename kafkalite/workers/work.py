@@ -26,9 +26,6 @@ class RunningAttempts(Protocol):
     def wait_for(self, is_awaited: Callable[[Attempt], bool]) -> None:
         """Wait for some of the running attempts, and apply the outcomes of all that end meanwhile."""
 
-    def drain(self, is_awaited: Callable[[Attempt], bool], take_remaining: Callable[[], Attempt | None]) -> None:
-        """Like `wait_for`, but also run the attempts that `take_remaining` returns."""
-
     def abandon_all(self) -> None:
         """End the running attempts after an error, before the worker leaves and others get their records."""
 
@@ -50,9 +47,6 @@ class Work(Protocol):
 
     def take(self, free_seats: int, *, may_wait: bool) -> Attempt | None:
         """Return the next attempt. Returns None at the end, when stopping, or if there is none and it may not wait."""
-
-    def take_remaining(self) -> Attempt | None:
-        """Return an attempt that must run before the worker leaves, or else finished records would be repeated."""
 
     def checkpoint(self) -> None:
         """Store the progress so far, if that is possible, because the worker is stopping and may be killed."""

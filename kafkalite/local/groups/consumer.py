@@ -57,6 +57,7 @@ class LocalMember:
         """Whether the member has lost a partition with uncommitted records. The API then refuses a transaction."""
         self.busy: set[int] = set()
         """The partitions whose records a pool's worker is still processing. The worker changes this set."""
+        self.sought: set[int] = set()
         self._postponed: frozenset[int] = frozenset()
         """The revoked partitions that the member keeps for as long as they are `busy`."""
         self._engine = engine
@@ -363,6 +364,7 @@ class LocalMember:
     def seek(self, partition: int, offset: int) -> None:
         self._assignment.go_to(partition, offset)
         self.membership.record_seek(partition, offset)
+        self.sought.add(partition)
         self._reset_commit_limit()
         if self._auto_commits:
             # Commit immediately: after a rebalance, `OwnedPartitions.catch_up` would undo a seek to before the group's

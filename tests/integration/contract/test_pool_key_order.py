@@ -4,6 +4,7 @@
 """
 
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from tests.unit.contract.kit import blocking_only, only
 __all__ = ["_event_directory"]  # fixtures
 pytestmark = blocking_only("asyncio has no `run`")
 BY_KEY: dict[str, Any] = {"ordering": "key", "concurrency": 4, "dead_letter": "dead"}
+with_kafka = only("file", "served", "replicated", "plain", "kafka")
 
 
 def group_of(store: kafkalite.Store, keys_by_value: dict[bytes, Any], **options: Any) -> Any:
@@ -34,7 +36,18 @@ def committed(store: kafkalite.Store, group: Any) -> int | None:
     return info.partitions[0].committed
 
 
-@only("file", "served", "replicated", "plain", "kafka")
+def stopped_while_a_key_waits(store: kafkalite.Store, **options: Any) -> Any:
+    group = group_of(store, {b"defer": b"a", b"next": b"a", b"other": b"b"}, **options)
+    with running(group, handlers.act, **BY_KEY):
+        until(lambda: "other" in values("handled"))
+    return group
+
+
+def resume(store: kafkalite.Store, group: Any, **options: Any) -> None:
+    store.consumer_group(group.group_id, "jobs", **options).run(handlers.act, until="end", **BY_KEY)
+
+
+@with_kafka
 @pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
 def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_path: Path, handler: Any) -> None:
     others = dict.fromkeys(numbers(WINDOW_RECORDS + 50))
@@ -59,7 +72,7 @@ def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_p
 
 @pytest.mark.gate
 @everywhere
-def test_a_stop_finishes_the_records_before_the_last_started_one(store: kafkalite.Store, tmp_path: Path) -> None:
+def test_a_stop_starts_no_further_call(store: kafkalite.Store, tmp_path: Path) -> None:
     group = group_of(store, {b"gate": b"a", b"before": b"a", b"started": b"b", b"after": b"a"})
 
     def watch(status: Any) -> None:
@@ -70,8 +83,55 @@ def test_a_stop_finishes_the_records_before_the_last_started_one(store: kafkalit
 
     kafkalite.workers.run(group, handlers.act, watch=watch, **BY_KEY)
 
-    assert values("handled") == ["started", "gate", "before"]
-    assert committed(store, group) == 3
+    assert values("handled") == ["started", "gate"]
+    assert committed(store, group) == 1
+
+    resume(store, group)
+
+    assert values("handled") == ["started", "gate", "before", "after"]
+
+
+@with_kafka
+@pytest.mark.parametrize("callback", [None, handlers.commit_on_rebalance])
+def test_clean_stops_repeat_nothing_while_a_key_waits(store: kafkalite.Store, tmp_path: Path, callback: Any) -> None:
+    callbacks = {"on_assigned": callback, "on_revoked": callback}
+    group = stopped_while_a_key_waits(store, **callbacks)
+
+    # This pool's first worker leaves after one call, before it has reached the finished record.
+    second = store.consumer_group(group.group_id, "jobs", **callbacks)
+    with running(second, handlers.act, ordering="key", max_jobs=1):
+        until(lambda: values("began").count("defer") == 2)
+    (tmp_path / "release").touch()
+    resume(store, group, **callbacks)
+
+    assert values("handled") == ["other", "defer", "next"]
+
+
+@with_kafka
+@pytest.mark.parametrize("how", ["reset", "seek", "seek and commit"])
+def test_a_rewind_to_the_committed_offset_repeats_everything(store: kafkalite.Store, tmp_path: Path, how: str) -> None:
+    group = stopped_while_a_key_waits(store)
+    (tmp_path / "release").touch()
+
+    if how == "reset":
+        store.admin.alter_offsets(group.group_id, {kafkalite.TopicPartition("jobs", 0): 0})
+        resume(store, group)
+    else:
+        resume(store, group, on_assigned=partial(handlers.rewind_on_rebalance, commits=how != "seek"))
+
+    assert sorted(values("handled")) == ["defer", "next", "other", "other"]
+
+
+@with_kafka
+def test_finished_offsets_share_the_metadata_with_the_retry_note(store: kafkalite.Store) -> None:
+    group = group_of(store, {b"bad": b"a", b"other": b"b"})
+
+    with running(group, handlers.act, ordering="key", backoff=600):
+        until(lambda: "other" in values("handled"))
+    (info,) = store.admin.groups(group.group_id)
+
+    assert "attempt 1 failed with ValueError;" in info.partitions[0].metadata
+    assert info.partitions[0].metadata.endswith("offset 0, steps 1;")
 
 
 @everywhere

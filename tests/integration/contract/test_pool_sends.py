@@ -61,3 +61,15 @@ def test_no_output_of_a_key_overtakes_a_failed_send(store: Store, target: str, h
         run_pool(store, "consumer_group", handler, lifespan, inputs, ordering="key", concurrency=concurrency)
 
     assert values(store, "out") == [b"1"]
+
+
+def test_a_record_with_a_failed_send_is_not_stored_as_finished(store: Store, target: str) -> None:
+    lifespan = partial(handlers.blocking_producer, target, grace_seconds=0.1)
+    store.topic("in").append(b"defer", key=b"waiting")
+
+    with pytest.raises(WorkerError):
+        run_pool(store, "consumer_group", "in_plain_thread", lifespan, [b"ignore"], ordering="key")
+    (info,) = store.admin.groups("stage")
+
+    assert info.partitions[0].committed == 0
+    assert "kafkalite finished" not in info.partitions[0].metadata

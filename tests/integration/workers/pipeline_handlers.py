@@ -8,6 +8,7 @@ The part of a record's value before any "-" says what to do:
     hang     sleep for a long time        late     return after two seconds
     slow     take 60 ms                   regex    hold the GIL for a long time
     spawn    wait for a subprocess that sleeps
+    defer    raise a long `Defer` until the file "release" exists
 """
 
 import asyncio
@@ -43,6 +44,8 @@ def act(record: Any) -> None:
             raise ValueError("not yet")
         case "later" if values("began").count(value) == 1:
             raise kafkalite.RetryAfter(0.1)
+        case "defer" if not (directory() / "release").exists():
+            raise kafkalite.Defer(600)
         case "crash":
             os.kill(os.getpid(), KILL)
         case "killer" if sys.platform != "win32":
@@ -232,3 +235,10 @@ async def change_tenant_async(record: Any, **_transaction: Any) -> None:
 def commit_on_rebalance(group: Any, _: object) -> None:
     group.commit()
     _note("callback", "committed")
+
+
+def rewind_on_rebalance(group: Any, _: object, *, commits: bool) -> None:
+    for partition in group.assignment:
+        group.seek(partition, "earliest")
+    if commits:
+        group.commit()

@@ -24,6 +24,8 @@ def blocking_producer(location: str, grace_seconds: float = 3600) -> Iterator[An
 
 def blocking(record: Any, state: Any) -> None:
     store, producer = state
+    if record.value == b"defer":
+        raise kafkalite.Defer(600)
     if record.value not in DOOMED:
         producer.send("out", record.value)
         return

@@ -19,6 +19,8 @@ from tests.kit.procs import AckFile
 HEARTBEAT_S = 0.02
 CLEANUP_S = 0.2
 """Longer than the backoff, so that a retry which did not wait for a canceled call would overlap it."""
+DEFER_S = 2.0
+"""Long enough that most stops and rebalances meet a deferred record."""
 _call_numbers = itertools.count()
 
 
@@ -72,6 +74,8 @@ def handle(record: Record[int, Step], events: AckFile) -> None:
         fault = claim_fault(record, events)
         if fault == "error":
             raise RuntimeError("planned")
+        if fault == "deferral":
+            raise kafkalite.Defer(DEFER_S)
 
         while fault in ("hang", "uninterruptible"):
             time.sleep(HEARTBEAT_S)
@@ -84,6 +88,8 @@ async def handle_async(record: Record[int, Step], events: AckFile) -> None:
         fault = claim_fault(record, events)
         if fault == "error":
             raise RuntimeError("planned")
+        if fault == "deferral":
+            raise kafkalite.Defer(DEFER_S)
 
         if fault == "hang":
             try:

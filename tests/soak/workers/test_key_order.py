@@ -16,6 +16,7 @@ import pytest
 
 import kafkalite
 from tests.kit import budget
+from tests.kit.apache_kafka import apache_kafka
 from tests.kit.procs import Child, whole_lines
 from tests.soak.workers.keyed_handlers import Event, Step
 from tests.soak.workers.kit import NEEDS_KAFKA, Pools, kill_worker, worker_pids
@@ -31,6 +32,7 @@ MAX_CALL_S = 0.04
 JOB_TIMEOUT_S = 1.0
 ERROR_INTERVAL = 50
 HANG_INTERVAL = 1000
+DEFERRAL_INTERVAL = 199
 
 
 class Model:
@@ -69,13 +71,13 @@ class Model:
 class Workload:
     """A topic, which is read by the group of the same name."""
 
-    def __init__(self, store: kafkalite.Store, producer: kafkalite.Producer, seed: int, *, has_faults: bool) -> None:
+    def __init__(self, store: kafkalite.Store, producer: kafkalite.Producer, seed: int, *, has_hangs: bool) -> None:
         self.topic = store.topic(f"keyed-{uuid4().hex}", partitions=PARTITIONS, key=int, value=Step)
         self.counts_by_key = Counter[int]()
         self._store = store
         self._producer = producer
         self._chance = random.Random(seed)
-        self._has_faults = has_faults
+        self._has_hangs = has_hangs
         self._hangs = itertools.cycle(["hang", "uninterruptible"])
         self._end_offsets = [0] * PARTITIONS
 
@@ -103,10 +105,12 @@ class Workload:
         self.counts_by_key[key] += 1
 
         count = self.counts_by_key.total()
-        if self._has_faults and count % HANG_INTERVAL == 0:
+        if self._has_hangs and count % HANG_INTERVAL == 0:
             step.fault = next(self._hangs)
-        elif self._has_faults and count % ERROR_INTERVAL == 0:
+        elif count % ERROR_INTERVAL == 0:
             step.fault = "error"
+        elif count % DEFERRAL_INTERVAL == 0:
+            step.fault = "deferral"
         return step
 
 
@@ -163,6 +167,10 @@ class Deployment:
         self._pools.until(lambda: kill_worker(pool, self._await_busy_worker(pool)), "a worker is killed")
         self._disruptions["killed workers"] += 1
 
+    def faults(self) -> Counter[str]:
+        """Count the planned faults that calls have had, by kind."""
+        return Counter(marker.name.partition("-")[0] for marker in self.model.path.parent.glob("*.fault"))
+
     def finish(self) -> None:
         """Process the backlog, stop the pools, and print the counts."""
         self._pools.until(lambda: not any(self.workload.lags()), "the group has no lag", interval=0.2)
@@ -172,12 +180,13 @@ class Deployment:
         self.model.check_new_events()
 
         record_count = self.workload.counts_by_key.total()
-        faults = Counter(marker.name.partition("-")[0] for marker in self.model.path.parent.glob("*.fault"))
+        faults = self.faults()
         counts = {
             "records": record_count,
             "calls": self.model.counts[Event.STARTED],
             "repeats": self.model.counts[Event.FINISHED] - record_count,
             "errors": faults["error"],
+            "deferrals": faults["deferral"],
             "hangs": faults["hang"] + faults["uninterruptible"],
             **self._disruptions,
         }
@@ -185,11 +194,11 @@ class Deployment:
 
 
 @contextmanager
-def deployed(location: str, api: str, directory: Path, seed: int, *, has_faults: bool) -> Iterator[Deployment]:
+def deployed(location: str, api: str, directory: Path, seed: int, *, has_hangs: bool) -> Iterator[Deployment]:
     model = Model(directory / "events")
-    job_timeout = JOB_TIMEOUT_S if has_faults else None
+    job_timeout = JOB_TIMEOUT_S if has_hangs else None
     with kafkalite.connect(location) as store, store.producer() as producer:
-        workload = Workload(store, producer, seed, has_faults=has_faults)
+        workload = Workload(store, producer, seed, has_hangs=has_hangs)
         arguments = (location, workload.topic.name, model.path, api, job_timeout)
         with Pools("tests.soak.workers.keyed_handlers:run", *arguments) as pools:
             yield Deployment(pools, workload, model, seed)
@@ -208,7 +217,7 @@ def deployed(location: str, api: str, directory: Path, seed: int, *, has_faults:
     ],
 )
 def test_keys_stay_in_order_under_faults(location: str, api: str, tmp_path: Path, seed: int) -> None:
-    with deployed(location, api, tmp_path, seed, has_faults=True) as deployment:
+    with deployed(location, api, tmp_path, seed, has_hangs=True) as deployment:
         disruptions = [
             deployment.kill_worker,
             deployment.toggle_second_pool,
@@ -238,7 +247,7 @@ def test_keys_stay_in_order_under_faults(location: str, api: str, tmp_path: Path
     ],
 )
 def test_clean_stops_and_rebalances_repeat_nothing(location: str, api: str, tmp_path: Path, seed: int) -> None:
-    with deployed(location, api, tmp_path, seed, has_faults=False) as deployment:
+    with deployed(location, api, tmp_path, seed, has_hangs=False) as deployment:
         disruptions = [deployment.toggle_second_pool, deployment.restart_pool]
         # The third round is the first that stops the second pool.
         for number in budget.rounds(10, at_least=3):
@@ -247,4 +256,20 @@ def test_clean_stops_and_rebalances_repeat_nothing(location: str, api: str, tmp_
         deployment.finish()
 
         assert deployment.model.next_sequences == deployment.workload.counts_by_key
-        assert deployment.model.counts[Event.STARTED] == deployment.workload.counts_by_key.total()
+        record_count = deployment.workload.counts_by_key.total()
+        assert deployment.model.counts[Event.STARTED] == record_count + deployment.faults().total()
+
+
+@NEEDS_KAFKA
+def test_offsets_that_do_not_fit_the_metadata_are_repeated(tmp_path: Path, seed: int) -> None:
+    directory = tmp_path / "kafka"
+    directory.mkdir()
+    with (
+        apache_kafka(directory, 1, "offset.metadata.max.bytes=90") as broker,
+        deployed(f"kafka://{broker.bootstrap}", "blocking", tmp_path, seed, has_hangs=False) as deployment,
+    ):
+        deployment.restart_pool()
+        deployment.finish()
+
+        assert deployment.model.next_sequences == deployment.workload.counts_by_key
+        assert deployment.model.counts[Event.FINISHED] > deployment.workload.counts_by_key.total()

@@ -90,3 +90,18 @@ def test_different_keys_share_the_flush_before_their_next_records(store: kafkali
             order.finish(taken, 1)
 
     assert stored_at_start == {0: 0, 2: 0, 4: 0, 1: 3, 3: 3, 5: 3}
+
+
+def test_a_committed_seek_to_the_position_drops_the_window(store: kafkalite.Store) -> None:
+    store.topic("jobs").append_many([b"v"] * 2)
+
+    with store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
+        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
+        first, second = take_all(order)
+        order.finish(second, 1)
+        with order.showing_positions():
+            group.seek(kafkalite.TopicPartition("jobs", 0), 0)
+            group.commit()
+
+        assert order.finished_ahead(first.partition) == set()
+        assert [taken.offset for taken in take_all(order)] == [0, 1]

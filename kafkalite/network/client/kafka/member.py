@@ -156,6 +156,7 @@ class KafkaMember:
         self.paused: set[PartitionKey] = set()
         self.busy: set[PartitionKey] = set()
         self.seek_offsets: dict[PartitionKey, int] = {}
+        self.sought: set[PartitionKey] = set()
         self._moving: dict[PartitionKey, int] = {}
         """The offsets to which the library has yet to move partitions. Their messages are dropped until then."""
         self._suspended: set[PartitionKey] = set()
@@ -891,6 +892,7 @@ class KafkaMember:
     def seek(self, partition: PartitionKey, offset: int) -> None:
         self._go_to(partition, offset)
         self.seek_offsets[partition] = offset
+        self.sought.add(partition)
         self._committed.pop(partition, None)
         if self._commits:
             with suppress(FencedMemberError):  # already reassigned
