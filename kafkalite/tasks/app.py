@@ -365,7 +365,9 @@ class Tasks(metaclass=AnswersHabits):
             The number of attempts.
         """
         self.task_store.apply_settings(list(self._tasks))
-        return self._runner().run_due(skip_delays=skip_delays)
+        attempt_count = self._runner().run_due(skip_delays=skip_delays)
+        self.task_store.reschedule_arguments()
+        return attempt_count
 
     def _runner(self) -> "Runner":
         from kafkalite.tasks.runner import Runner  # noqa: PLC0415  (a process that only enqueues does not need it)

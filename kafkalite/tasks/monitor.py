@@ -29,6 +29,8 @@ from kafkalite.workers.control import PoolControl, RunningJob
 TICK_SECONDS: Final = 0.25
 QUEUES_SECONDS: Final = 2.0
 MAINTENANCE_SECONDS: Final = 60.0
+RESCHEDULE_PAUSE_SECONDS: Final = 0.05
+"""The pause between the commits that apply a new `result_ttl`, which leaves the store to the workers."""
 STOP_SECONDS: Final = 1.0
 """How long a pool that has stopped waits for these threads."""
 
@@ -60,6 +62,7 @@ class Monitor:
             self._repeat("stop canceled tasks", TICK_SECONDS, self._check_jobs, runs_at_end=True)
             self._repeat("look for new queues", QUEUES_SECONDS, self._find_queues)
             self._repeat("maintain the counts", MAINTENANCE_SECONDS, self._maintain)
+            self._repeat("apply result_ttl to stored arguments", MAINTENANCE_SECONDS, self._reschedule_arguments)
             self._repeat("check leases", leases.OBSERVE_SECONDS, leases.LeaseObserver(self._tasks).check)
             if self._tasks.is_remote:
                 own_leases = leases.PoolLeases(self._tasks, self.control, self.ids)
@@ -100,6 +103,9 @@ class Monitor:
         group = self._subscription.changed_group()
         if group is not None:
             self.control.change_topics(group)
+
+    def _reschedule_arguments(self) -> None:
+        retention.reschedule_arguments(self._tasks.topics, lambda: self._stopped.wait(RESCHEDULE_PAUSE_SECONDS))
 
     def _check_jobs(self) -> None:
         """Stop the tasks that were canceled or taken over, and release those whose workers have died."""

@@ -63,6 +63,9 @@ def run(
             intercepted=False,  # The runner intercepts each run of a task, and not each delivery of its record.
             **options,
         )
+        if burst:
+            # No pool may be running when the arguments expire by an earlier `result_ttl`.
+            tasks.reschedule_arguments(lambda: stopper.is_requested)
 
     end.log_blocked()
     return end.blocked

@@ -3,22 +3,30 @@
 Applications with the same prefix share their topics, and so their retention. Each one that runs tasks records its
 `result_ttl` under the names of its tasks, and the longest one applies. A request lapses once all results that it can
 apply to have expired.
+
+Large arguments are deleted by scheduled tombstones, which have to move when the retention changes. A pool does that
+while its workers run. The entry `ARGUMENTS_TTL` has the retention for which it was last completed.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
 
-from kafkalite import KafkaliteError, Record, Transaction
+from kafkalite import KafkaliteError, Record, ScheduledRecord, Transaction
+from kafkalite.api.transaction import use_reserve
 from kafkalite.errors import NotScheduledError, StorePermissionError
+from kafkalite.noop import never
 from kafkalite.tasks.logs import logger, rarely
 from kafkalite.tasks.state import EPOCH, MILLISECOND, TaskState, Time, decode, now
 from kafkalite.tasks.topics import MAX_TTL, TaskTopics, id_of, key_of
 
 REQUESTS: Final = ("result_ttl",)
+ARGUMENTS_TTL: Final = ("arguments_ttl",)
+DELETIONS_PER_COMMIT: Final = 200
 RENEWAL_PERIOD: Final = timedelta(hours=1)
 """How often a pool repeats its request."""
 EVICTED_FRACTION: Final = 1 / 16
@@ -65,9 +73,6 @@ def apply_ttl(topics: TaskTopics, ttls: dict[str, timedelta]) -> None:
     previous_ttl = topics.retention()
     if ttl < previous_ttl:
         logger.warning("result_ttl has changed from %s to %s: older results will be deleted", previous_ttl, ttl)
-    if ttl // MILLISECOND != previous_ttl // MILLISECOND:
-        # This comes first, so that the next pool resumes it after a crash.
-        _reschedule_arguments(topics, ttl)
 
     for topic in topics.results.values():
         if topic.settings["retention_ms"] != ttl // MILLISECOND:
@@ -84,13 +89,61 @@ def expire_arguments(topics: TaskTopics, tx: Transaction, key: Any, finished_ms:
     return tx.send(topics.arguments, None, key=key, partition=0, headers=headers, deliver_at=due).schedule_id
 
 
-def _reschedule_arguments(topics: TaskTopics, ttl: timedelta) -> None:
-    for deletion in list(topics.arguments.scheduled()):
-        # The record may have been delivered meanwhile, or someone else may have scheduled it.
-        with suppress(NotScheduledError, KeyError, ValueError, OverflowError), topics.store.transaction() as tx:
-            finished_ms = int(dict(deletion.headers)["finished_ms"] or b"")
-            tx.cancel(topics.arguments, deletion.schedule_id)
-            expire_arguments(topics, tx, deletion.key, finished_ms, ttl)
+def reschedule_arguments(topics: TaskTopics, should_stop: Callable[[], bool] = never) -> None:
+    """Move the deletions of arguments to the current retention, the earliest first. The next call resumes that."""
+    ttl = topics.retention()
+    completed_ttl = topics.entry(ARGUMENTS_TTL, timedelta)
+    if completed_ttl == ttl:
+        return
+    if completed_ttl is not None:
+        # The retention may be changed back before this call is complete.
+        with _reserve_transaction(topics) as tx:
+            topics.delete_entry(tx, ARGUMENTS_TTL)
+
+    deletions = topics.arguments.scheduled()
+    while page := list(islice(deletions, DELETIONS_PER_COMMIT)):
+        outdated = [deletion for deletion in page if _is_outdated(deletion, ttl)]
+        if outdated:
+            _move_deletions(topics, outdated, ttl)
+        if should_stop() or topics.retention() != ttl:
+            return
+
+    with _reserve_transaction(topics) as tx:
+        topics.set_entry(tx, ARGUMENTS_TTL, ttl)
+
+
+def _reserve_transaction(topics: TaskTopics) -> Transaction:
+    """Return a transaction that works in a full store, for which a shorter retention is the cure."""
+    tx = topics.store.transaction()
+    use_reserve(tx)
+    return tx
+
+
+def _finished_ms(deletion: ScheduledRecord[bytes, Any]) -> int:
+    return int(dict(deletion.headers)["finished_ms"] or b"")
+
+
+def _is_outdated(deletion: ScheduledRecord[bytes, Any], ttl: timedelta) -> bool:
+    """Return whether a deletion was scheduled for another retention."""
+    try:
+        finished_ms = _finished_ms(deletion)
+    except (KeyError, ValueError):
+        return False  # Someone else has scheduled this record.
+    scheduled_ttl_ms = deletion.deliver_at_ms - finished_ms
+    return 0 <= finished_ms <= deletion.deliver_at_ms and scheduled_ttl_ms != ttl // MILLISECOND
+
+
+def _move_deletions(topics: TaskTopics, deletions: list[ScheduledRecord[bytes, Any]], ttl: timedelta) -> None:
+    try:
+        with _reserve_transaction(topics) as tx:
+            for deletion in deletions:
+                tx.cancel(topics.arguments, deletion.schedule_id)
+                expire_arguments(topics, tx, deletion.key, _finished_ms(deletion), ttl)
+    except (NotScheduledError, OverflowError):
+        # One of them is invalid or gone. It must not be scheduled again, because its task may have been retried.
+        if len(deletions) > 1:
+            for deletion in deletions:
+                _move_deletions(topics, [deletion], ttl)
 
 
 # A full store

@@ -32,7 +32,7 @@ from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve
 from kafkalite.api.writing.direct import commit_directly, new_commit
 from kafkalite.backend import Commit
 from kafkalite.errors import ConfigError, NotScheduledError, OffsetOutOfRangeError, StoreFullError
-from kafkalite.noop import always
+from kafkalite.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
 from kafkalite.tasks import counting, retention, unique_keys
@@ -111,6 +111,11 @@ class TaskStore:
         lag_ms = topics.compaction_lag_ms()
         if topics.states.settings["min_compaction_lag_ms"] != lag_ms:
             topics.states.alter(min_compaction_lag_ms=lag_ms)
+
+    def reschedule_arguments(self, should_stop: Callable[[], bool] = never) -> None:
+        """Apply the retention to the arguments of finished tasks. In a full store, that is left to a later call."""
+        with suppress(StoreFullError):
+            retention.reschedule_arguments(self.topics, should_stop)
 
     # Reading
 

@@ -12,7 +12,8 @@ import pytest
 
 from kafkalite import StoreFullError
 from kafkalite.errors import StorePermissionError
-from kafkalite.tasks import TaskContext, TaskNotFoundError, Tasks
+from kafkalite.noop import always
+from kafkalite.tasks import TaskContext, TaskNotFoundError, Tasks, retention
 from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import id_of
 from tests.kit.manual_clock import ManualClock
@@ -28,6 +29,7 @@ def apply_ttl(app: Tasks, name: str, days: int) -> TaskStore:
     """Do what the pool of an application with one task does when it starts."""
     tasks = TaskStore(app.store, result_ttl=timedelta(days))
     tasks.apply_settings([name])
+    tasks.reschedule_arguments()
     return tasks
 
 
@@ -79,6 +81,50 @@ def test_arguments_expire_by_the_current_ttl(
     assert len(list(arguments.items())) == 1
     assert app.run_due() == 1
     assert retried.get() == 1000
+
+
+def argument_ttl_days(app: Tasks) -> list[float]:
+    return [
+        (deletion.deliver_at_ms - int(dict(deletion.headers)["finished_ms"] or b"")) / 1000 / DAY
+        for deletion in app.task_store.topics.arguments.scheduled()
+    ]
+
+
+@pytest.mark.parametrize("final_days", [3, 7])
+def test_a_new_ttl_applies_at_once_and_the_arguments_follow_in_resumable_steps(
+    app: Tasks, monkeypatch: pytest.MonkeyPatch, final_days: int
+) -> None:
+    task = declare(app, lambda _text: 1, "job")
+    for _ in range(3):
+        task.enqueue(LARGE_TEXT)
+    app.run_due()
+    tasks = TaskStore(app.store, result_ttl=timedelta(3))
+
+    tasks.apply_settings(["job"])
+    assert tasks.topics.retention() == timedelta(3)
+    assert argument_ttl_days(app) == [7, 7, 7]
+
+    monkeypatch.setattr(retention, "DELETIONS_PER_COMMIT", 2)
+    tasks.reschedule_arguments(should_stop=always)
+    assert argument_ttl_days(app) == [3, 3, 7]
+
+    apply_ttl(app, "job", final_days)
+    assert argument_ttl_days(app) == [final_days] * 3
+
+
+def test_a_task_that_is_retried_during_a_change_of_the_ttl_keeps_its_arguments(app: Tasks) -> None:
+    task = declare(app, lambda _text: 1)
+    retried, other = (task.enqueue(LARGE_TEXT) for _ in range(2))
+    retried.cancel()
+    other.cancel()
+    arguments = app.task_store.topics.arguments
+    deletions = list(arguments.scheduled())
+    retried.retry()
+
+    with patch.object(type(arguments), "scheduled", return_value=iter(deletions)):
+        apply_ttl(app, "job", days=3)
+
+    assert argument_ttl_days(app) == [3]
 
 
 def test_a_shorter_ttl_does_not_delete_the_results_of_another_application(
