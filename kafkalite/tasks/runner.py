@@ -60,7 +60,7 @@ from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import LEVELS, Unfinished, id_of, level_of
 from kafkalite.workers import failure_of
 from kafkalite.workers.failures import PoolFailure
-from kafkalite.workers.time_limits import Overdue, is_pool_stopping
+from kafkalite.workers.time_limits import Overdue, is_crash_excused, is_pool_stopping
 
 T = TypeVar("T")
 
@@ -164,6 +164,8 @@ class Runner:
         elif unique_keys.awaited_task(self.tasks.topics, state) is not None:
             raise self._check_later(now() - (state.run_after or state.enqueued_at))
         else:
+            if is_crash_excused():
+                worker_notes.excuse_crash(self.tasks, state, self._id)
             self._attempt(task, is_suspect=record.delivery_count > 1)
 
     def run_due(self, *, skip_delays: bool = False) -> int:
@@ -208,6 +210,8 @@ class Runner:
             self._requeue(
                 task, f"worker {worker_id} was stopped because of another task, or by the shutdown of its pool"
             )
+        elif worker_notes.has_excused_crash(self.tasks, state):
+            self._requeue(task, f"worker {worker_id} crashed while its pool searched several tasks for the cause")
         else:
             self._count_lost_worker(task)
 

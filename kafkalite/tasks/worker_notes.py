@@ -99,7 +99,21 @@ def excuse(tasks: TaskStore, ids: WorkerIds, _names: list[str], pid: int) -> Non
         tasks.topics.set_entry(tx, ("killed", ids.of(pid)), value=True, ttl=NOTE_TTL)
 
 
+# In a task's worker
+
+
+def excuse_crash(tasks: TaskStore, state: TaskState, worker_id: str) -> None:
+    """Record that a crash of this worker does not count against a task that is about to start."""
+    with tasks.transaction() as tx:
+        tasks.topics.set_entry(tx, ("excused", state.id, worker_id), value=True, ttl=NOTE_TTL)
+
+
 # In the next worker
+
+
+def has_excused_crash(tasks: TaskStore, state: TaskState) -> bool:
+    """Return whether a RUNNING task's worker has called `excuse_crash` for it."""
+    return tasks.topics.entry(("excused", state.id, state.worker_ids[-1]), bool) is not None
 
 
 def is_excused(tasks: TaskStore, state: TaskState) -> bool:

@@ -460,7 +460,10 @@ class ConsumerWork:
             return None
         if turn is not None and turn.is_alone:
             self._running.wait_for(always)
-        self._mark(taken, history.crashes)
+            self._mark(taken, history.crashes)
+        else:
+            # A higher count would tell the next pool that the record has run alone.
+            self._mark(taken, min(history.crashes, MAX_CRASHES - 1))
         if history is not NO_HISTORY and self._is_oldest(taken):
             self._note_lost_worker(taken, history)
 

@@ -28,6 +28,8 @@ class History(NamedTuple):
     """Whether no other record was in flight during its last crash."""
     seconds_to_crash: float = math.inf
     """How long it had run by then. That is unknown, and counts as infinite, if the whole pool died."""
+    trial_size: int = 1
+    """How many suspects may be on trial together with it, including itself: see `suspects`."""
 
     @property
     def has_pool_died(self) -> bool:

@@ -136,6 +136,8 @@ class Turn(NamedTuple):
     is_alone: bool = False
     has_crashed_alone: bool = False
     """Whether no other record was in flight during its last crash."""
+    is_excused: bool = False
+    """Whether a crash uses up no delivery, because the pool is still searching for its cause among many records."""
 
 
 class EndsRequest(NamedTuple):

@@ -257,6 +257,8 @@ class ShareWork:
             self._link.send(TurnEnded(log_id, record.offset))
             return False
 
+        if turn.is_excused:
+            self._excuse(record)
         if turn.is_alone and not self._running.is_idle():
             # While it waits for the other attempts, the record must neither be recalled, nor fail if they crash.
             recall.exempt(self._link.header, log_id, record.offset)

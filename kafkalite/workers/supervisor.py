@@ -51,7 +51,7 @@ from kafkalite.workers.messages import EndsRequest, HistoryRequest, Job, RecordP
 from kafkalite.workers.process import WorkerProcess
 from kafkalite.workers.reporting import give_up, stand_in, warn_of_missing_sentry_integration
 from kafkalite.workers.slot import PoolStatus, Slot
-from kafkalite.workers.suspects import MAX_CRASHES, SUSPECT_CRASHES, Suspects
+from kafkalite.workers.suspects import MAX_CRASHES, SUSPECT_CRASHES, Suspects, half_of
 from kafkalite.workers.timeouts import OverdueWorker, Timeout, Verdict, overdue_calls
 
 _log: Final = log("kafkalite.workers")
@@ -118,8 +118,9 @@ class Supervisor:
         self._histories: defaultdict[int, PartitionHistory] = defaultdict(PartitionHistory)
         """By log id."""
         self._suspects = Suspects(self._histories)
-        for record in group.inherited_suspects():
-            self._suspects.inherit(record, SUSPECT_CRASHES, was_alone=False)
+        inherited = group.inherited_suspects()
+        for record in inherited:
+            self._suspects.inherit(record, SUSPECT_CRASHES, was_alone=False, trial_size=half_of(len(inherited)))
 
         self._next_renewal = Deadline(0)
         self._next_gap_check = Deadline(0)

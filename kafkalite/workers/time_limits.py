@@ -127,6 +127,12 @@ def is_pool_stopping() -> bool:
     return attempt is not None and not attempt.may_continue()
 
 
+def is_crash_excused() -> bool:
+    """Return whether this is a handler whose record loses no delivery if the worker crashes: see `suspects`."""
+    attempt = current_attempt.get()
+    return attempt is not None and attempt.turn is not None and attempt.turn.is_excused
+
+
 # Coroutines
 
 

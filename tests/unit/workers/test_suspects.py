@@ -54,20 +54,50 @@ def test_records_restart_together_after_one_crash() -> None:
     assert pool.turn(1) == Turn()
 
 
-def test_a_worker_has_one_trial_at_a_time_for_twice_the_time_to_the_crash(manual_clock: ManualClock) -> None:
+def test_a_worker_has_one_half_on_trial_for_twice_the_time_to_the_crash(manual_clock: ManualClock) -> None:
     pool = Pool()
-    pool.crash(0, 1, 2)
-    pool.crash(0, 1, 2)
+    pool.crash(0, 1, 2, 3)
+    pool.crash(0, 1, 2, 3)
 
-    assert pool.turn(0) == Turn()
-    assert pool.turn(2, "second") == Turn()
+    assert pool.turn(0) == Turn(is_excused=True)
+    assert pool.turn(3) == Turn(is_excused=True)
+    assert pool.turn(2, "second") == Turn(is_excused=True)
     assert pool.turn(99) == Turn()
 
     manual_clock.advance(19)
     assert pool.turn(1).delay
 
     manual_clock.advance(2)
-    assert pool.turn(1) == Turn()
+    assert pool.turn(1) == Turn(is_excused=True)
+
+
+@pytest.mark.parametrize(("culprit", "max_rounds"), [(None, 2), (0, 17), (100, 17), (255, 17)])
+def test_the_rounds_of_a_search_grow_with_the_logarithm_of_the_suspects(culprit: int | None, max_rounds: int) -> None:
+    pool = Pool()
+    unfinished = set(range(256))
+    for _ in range(3):
+        pool.crash(*unfinished)
+
+    for _ in range(max_rounds):
+        started = [offset for offset in sorted(unfinished) if not pool.turn(offset).delay]
+        if culprit in started and len(started) > 1:
+            pool.crash(*started)
+            continue
+        for offset in started:
+            pool.suspects.end_turn("first", (LOG_ID, offset))
+            unfinished.remove(offset)
+
+    assert unfinished == set()
+
+
+def test_the_halves_of_dead_pools_are_not_excused() -> None:
+    pool = Pool()
+    for offset in range(4):
+        pool.suspects.inherit((LOG_ID, offset), 2, was_alone=False, trial_size=2)
+
+    assert pool.turn(0) == Turn()
+    assert pool.turn(1, "second") == Turn()
+    assert pool.turn(2, "third").delay
 
 
 def test_a_crash_during_a_trial_counts_only_against_the_suspect() -> None:
