@@ -213,10 +213,10 @@ class GroupInfo(NamedTuple):
 
     @property
     def is_stalled(self) -> bool:
-        """Whether a record has waited for a minute, in which its member has moved none of its offsets.
+        """Whether a record has waited for a minute, in which the group has made no progress in its partition.
 
-        In a share group, no member has acknowledged anything in that minute. A group without members is not stalled,
-        and neither is one on Apache Kafka, which does not report the times of commits.
+        The wait for `max_wait`, or for the backlog of another partition, does not count. A group without members is not
+        stalled, and neither is one on Apache Kafka, which does not report the times of commits.
         """
         return any(partition.stalled_since_ms is not None for partition in self.partitions)
 

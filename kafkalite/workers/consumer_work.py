@@ -31,7 +31,7 @@ from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.retries import expires_within
 from kafkalite.api.store import Store
 from kafkalite.backend import MemberOffsets, Subscription
-from kafkalite.common import retry_note
+from kafkalite.common import retry_note, wait_notes
 from kafkalite.common.backoff import Backoff
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.log import rarely
@@ -76,6 +76,8 @@ OUTSIDE_KILLS: Final = (
     " (a kill from outside, such as kill -9 or the out-of-memory killer, counts too; in that case, run the pool again)"
 )
 """The note for a record that has killed its workers. A pool cannot tell such a kill from a crash of the handler."""
+SLOW_CALL_MS: Final = 5000
+"""A call that has run for this long is noted with its offset. The calls are checked at the same interval."""
 LETTER_RETRY_SECONDS: Final = 5.0
 MAX_SLEEP_SECONDS: Final = 0.2
 """The longest wait during which a worker notices neither a stop nor a rebalance."""
@@ -100,6 +102,8 @@ class _PartitionState:
     """This and the next two count the reruns since the last progress that have used no attempt, by cause."""
     error_reruns: int = 0
     refused_commits: int = 0
+    slow_offset: int = -1
+    """The last offset that was committed with the note of a slow call."""
 
     def reset_reruns(self) -> None:
         """Forget the reruns that have used no attempt, after progress or a failed attempt."""
@@ -128,6 +132,7 @@ class ConsumerWork:
         """Tracks what the handler has sent with producers. That must be stored before an offset is committed."""
         self.has_dead_letter = job.settings["dead_letter"] is not None
 
+        self._timer = BatchTimer(handling.batch_size or job.settings["max_poll_records"], handling.max_wait)
         self._full_size, self._order = self._new_order()
         self._has_batches = self._full_size > 1 and not handling.orders_by_key
         commits_rarely = self._auto_commits and handling.batch_size is None
@@ -141,6 +146,7 @@ class ConsumerWork:
         self._epoch = -1
         """The member's epoch at the last `_notice_rebalance`."""
         self._next_fetch = Deadline(0)
+        self._next_slow_check = Deadline(0)
         self._next_commit = Deadline(0)
         """After a failed commit of the positions, when to try again."""
         self._states: dict[Hashable, _PartitionState] = {}
@@ -171,9 +177,7 @@ class ConsumerWork:
             return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._prepare_take, self.sends)
         if handling.batch_size is None and not handling.is_transactional:
             return 1, PartitionOrder(self._member, self._prepare_take, None)
-
-        size = handling.batch_size or self._job.settings["max_poll_records"]
-        return size, PartitionOrder(self._member, self._prepare_take, BatchTimer(size, handling.max_wait))
+        return self._timer.max_records, PartitionOrder(self._member, self._prepare_take, self._timer)
 
     # The membership
 
@@ -190,6 +194,21 @@ class ConsumerWork:
         self._order.resume_due(is_rebalanced=self._notice_rebalance())
         if self._order.needs_commit() and self._next_commit.passed():
             self._commit_positions()
+        if self._taken and self._next_slow_check.passed():
+            self._note_slow_calls()
+
+    def _note_slow_calls(self) -> None:
+        """Commit a note for each slow call. Without one, its partition seems to wait for its turn."""
+        self._next_slow_check = Deadline(SLOW_CALL_MS / 1000)
+        for attempt, taken in self._taken.items():
+            running_ms = clock.awake_ms() - attempt.seat.began_ms
+            if running_ms < SLOW_CALL_MS or not self._is_oldest(taken):
+                continue
+            state = self._state_of(taken)
+            has_retry_note = attempt.number > 1 or attempt.turn is not None
+            if not has_retry_note and state.slow_offset != taken.offset:
+                state.slow_offset = taken.offset
+                self._marks.annotate(taken.partition, taken.offset, wait_notes.running(clock.now_ms() - running_ms))
 
     def _notice_rebalance(self) -> bool:
         """Return whether the group has changed since the last call."""
@@ -274,7 +293,7 @@ class ConsumerWork:
         return True
 
     def _commit_mark(self, partition: Hashable, offset: int, metadata: str) -> None:
-        self._try_commit({partition: offset}, {partition: metadata})
+        self._try_commit({partition: offset}, {partition: metadata + self._timer.note_at(partition, offset)})
 
     def _try_commit(self, offsets: Mapping[Any, int], metadata: Mapping[Any, str]) -> bool:
         """Store the handler's sends, and then commit offsets. Return whether they are committed."""

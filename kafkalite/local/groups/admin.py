@@ -51,7 +51,7 @@ from kafkalite.local.groups.group_log import (
     offsets_of,
 )
 from kafkalite.local.groups.heartbeat import heartbeat_service
-from kafkalite.local.groups.stalls import Activity, mark_stalled
+from kafkalite.local.groups.stalls import Activity, FinishedTimestamp, mark_stalled
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
@@ -472,7 +472,19 @@ def _share_partitions(
         activities.append(Activity(partition, reader, waiting_since_ms, progress.written_at_ms))
 
     joined_at_ms = max((member.join_timestamp_ms for member in members), default=0)
-    return mark_stalled(activities, joined_at_ms)
+    return mark_stalled(activities, joined_at_ms, _finished_timestamps(engine, topics))
+
+
+def _finished_timestamps(engine: Engine, topics: list[TopicState]) -> FinishedTimestamp:
+    topics_by_name = {topic.name: topic for topic in topics}
+
+    def read(partition: GroupPartition) -> int | None:
+        if not partition.committed:
+            return None
+        offset = max(partition.committed - 1, partition.start)
+        return log_reader.next_timestamp(engine, topics_by_name[partition.topic], partition.partition, offset)
+
+    return read
 
 
 def _ready_since(engine: Engine, key: SharePartitionKey, progress: SharePartitionProgress) -> int | None:
@@ -540,7 +552,8 @@ def _describe_consumer_group(engine: Engine, group_id: str) -> GroupInfo:
                 committed_at_ms = commit.commit_timestamp_ms
             activities.append(Activity(partition, owner, partition.oldest_timestamp_ms, committed_at_ms))
 
-    return info._replace(partitions=mark_stalled(activities, engine.read(_assigned_at_ms, group_id)))
+    assigned_at_ms = engine.read(_assigned_at_ms, group_id)
+    return info._replace(partitions=mark_stalled(activities, assigned_at_ms, _finished_timestamps(engine, topics)))
 
 
 def _assigned_at_ms(snapshot: Snapshot, group_id: str) -> int:

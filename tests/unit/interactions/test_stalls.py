@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import GroupInfo, GroupPartition, Store, TopicPartition
-from kafkalite.common import retry_note
+from kafkalite.common import retry_note, wait_notes
 from kafkalite.console import diagnosis
 from kafkalite.metrics import StoreCollector
 from kafkalite.system import clock
@@ -134,6 +134,57 @@ def test_hung_member_is_found_beside_a_working_one(store: Store, manual_clock: M
 
         stalled = [partition for partition in described(store).partitions if partition.stalled_since_ms]
         assert [TopicPartition(partition.topic, partition.partition) for partition in stalled] == list(hung.assignment)
+
+
+@both_kinds
+def test_hung_partition_is_found_beside_a_working_one(store: Store, manual_clock: ManualClock, kind: str) -> None:
+    orders = store.topic("orders", partitions=2)
+    with join(store, kind) as hung:
+        if kind == "consumer":
+            hung.poll(timeout=0)
+            hung.pause([TopicPartition("orders", 0)])
+        orders.append(b"a", partition=0)
+        hung.poll(timeout=0)
+
+        with join(store, kind) if kind == "share" else contextlib.nullcontext(hung) as group:
+            for _ in range(2):
+                manual_clock.advance(35)
+                orders.append(b"b", partition=1)
+                process_one(group)
+
+            assert [bool(partition.stalled_since_ms) for partition in described(store).partitions] == [True, False]
+
+
+@pytest.mark.parametrize("note", ["", retry_note.encode(1, "KeyError"), wait_notes.running(1)])
+def test_partition_beside_a_backlog_is_stalled_once_it_has_had_its_turn(
+    store: Store, manual_clock: ManualClock, note: str
+) -> None:
+    orders = store.topic("orders", partitions=2)
+    with join(store, "consumer") as group:
+        group.poll(timeout=0)
+        group.pause([TopicPartition("orders", 0)])
+        member = group._checked_member()
+        (partition,) = member.paused
+        member.commit({partition: 0}, {partition: note}, is_explicit=True)
+        for number in range(2):
+            orders.append_many([b"a", b"b"], partition=number)
+
+        for _ in range(2):
+            manual_clock.advance(35)
+            process_one(group)
+
+        assert described(store).is_stalled == bool(note)
+
+
+def test_the_minute_begins_after_max_wait(store: Store, manual_clock: ManualClock) -> None:
+    store.topic("orders").append(b"a")
+    with join(store, "consumer") as group:
+        next(group.batches(max_records=10, max_wait=10))
+
+        manual_clock.advance(55)
+        assert not described(store).is_stalled
+        manual_clock.advance(10)
+        assert described(store).is_stalled
 
 
 def test_retry_of_a_share_group_waits_only_once_it_is_due(store: Store, manual_clock: ManualClock) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import kafkalite
+from kafkalite.common import wait_notes
 from kafkalite.local.groups import stalls
 from tests.kit.manual_clock import until
 from tests.kit.procs import function
@@ -141,7 +142,6 @@ def test_an_attempt_that_ends_its_worker_is_revealed(
         until(lambda: hint.search(run("group", "describe", location, "billing").stdout))
 
 
-@pytest.mark.parametrize("location", ["file"], indirect=True)
 def test_failed_attempts_are_no_progress(run: Run, location: str) -> None:
     def is_stalled_by_retries() -> bool:
         text = run("group", "describe", location, "billing").stdout
@@ -149,3 +149,37 @@ def test_failed_attempts_are_no_progress(run: Run, location: str) -> None:
 
     with function(f"{__name__}:keep_failing", location, "fail_quickly", {}):
         until(is_stalled_by_retries)
+
+
+def load_slowly(batch: Any) -> None:
+    print("loading", flush=True)
+    time.sleep(600)
+
+
+def fill_batches(location: str) -> None:
+    with kafkalite.connect(location) as store:
+        group_of(store, "consumer").run_batches(load_slowly, max_records=4, max_wait=600)
+
+
+def committed_metadata(store: kafkalite.Store) -> str:
+    return "".join(partition.metadata for group in store.admin.groups() for partition in group.partitions)
+
+
+@pytest.mark.full
+def test_a_pool_is_not_stalled_within_max_wait(location: str) -> None:
+    with function(f"{__name__}:fill_batches", location) as pool, kafkalite.connect(location) as store:
+        until(lambda: wait_notes.fill_ms(committed_metadata(store)))
+        assert not store.admin.groups()[0].is_stalled
+
+        store.topic("orders").append(b"last")
+        pool.wait_for("loading")
+        assert not store.admin.groups()[0].is_stalled
+
+
+@pytest.mark.full
+def test_a_pool_notes_a_slow_call(location: str) -> None:
+    pool = function(f"{__name__}:keep_failing", location, "time_out", {"concurrency": 2})
+    with pool, kafkalite.connect(location) as store:
+        until(lambda: wait_notes.running_since_ms(committed_metadata(store)))
+
+        assert store.admin.groups()[0].partitions[0].committed == 1
