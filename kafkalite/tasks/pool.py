@@ -48,21 +48,22 @@ def run(
     end = Burst(tasks, subscription)
     scheduler = cron.running(tasks, schedules, once=burst, queues=None if finds_queues else queues)
 
-    with scheduler, stopper.watching(group), monitor.running():
-        workers.run(
-            group,
-            _handle,
-            lifespan=partial(_lifespan, monitor.ids, start_worker),
-            until=end.is_over if burst else None,
-            on_error="skip",  # A failed task keeps its FAILED state, so it needs no dead letter.
-            name_of=worker_notes.job_name,
-            on_timeout=partial(worker_notes.mark_timed_out, tasks, monitor.ids),
-            on_excuse=partial(worker_notes.excuse, tasks, monitor.ids),
-            control=monitor.control,
-            stores_own_sends=True,
-            intercepted=False,  # The runner intercepts each run of a task, and not each delivery of its record.
-            **options,
-        )
+    with scheduler, stopper.watching(group):
+        with monitor.running():
+            workers.run(
+                group,
+                _handle,
+                lifespan=partial(_lifespan, monitor.ids, start_worker),
+                until=end.is_over if burst else None,
+                on_error="skip",  # A failed task keeps its FAILED state, so it needs no dead letter.
+                name_of=worker_notes.job_name,
+                on_timeout=partial(worker_notes.mark_timed_out, tasks, monitor.ids),
+                on_excuse=partial(worker_notes.excuse, tasks, monitor.ids),
+                control=monitor.control,
+                stores_own_sends=True,
+                intercepted=False,  # The runner intercepts each run of a task, and not each delivery.
+                **options,
+            )
         if burst:
             # No pool may be running when the arguments expire by an earlier `result_ttl`.
             tasks.reschedule_arguments(lambda: stopper.is_requested)
