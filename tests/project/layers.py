@@ -328,6 +328,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks", "workers.control"): "a pool's process stops running tasks, and adds queues",
     ("tasks.runner", "workers.failures"): "a permanent error of the store stops the pool",
     ("tasks.worker_notes", "api.transaction"): "a pool that stops must be able to record that in a full store",
+    ("tasks.retention", "api.transaction"): "a shorter `result_ttl` must be able to make room in a full store",
     ("tasks.task_store", "api.transaction"): "resolves unique keys, and makes room, during a user's commit",
     ("api.store", "storage"): "`check`, `backup` and `compact`, and `engine_of` for the server",
     ("api.transaction", "storage.journal.frame"): "counts a frame's overhead toward `max_commit_bytes`",
