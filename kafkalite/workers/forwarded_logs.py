@@ -8,9 +8,11 @@ handler, its workers therefore adopt its levels, and send it each log record for
 """
 
 import logging
+import traceback
 from collections.abc import Iterator
 from typing import Any, Final
 
+from kafkalite import interrupts
 from kafkalite.log import has_handlers
 from kafkalite.system import lifecycle
 from kafkalite.workers.link import SupervisorLink
@@ -18,6 +20,8 @@ from kafkalite.workers.messages import ForwardedLog
 
 FAILURE_LOGGER: Final = "kafkalite.workers"
 """Its records are not forwarded, because `reporting` has the supervisor log them."""
+MAX_DEPTH: Final = 5
+"""Containers that are nested more deeply are sent as text. They may contain themselves."""
 _PLAIN_TYPES: Final = (str, int, float, bool, type(None))
 
 
@@ -43,9 +47,35 @@ def levels_for_workers() -> dict[str, int] | None:
 
 
 def write(message: ForwardedLog) -> None:
-    """Pass a worker's record to this program's handlers."""
-    record = logging.makeLogRecord(message.attributes)
-    handlers = list(handlers_of(logging.getLogger(record.name)))
+    """Pass a worker's record to this program's handlers. An error in the program's logging does not stop the pool."""
+    try:
+        _write(message)
+    except Exception:  # noqa: BLE001  (factories, filters and handlers are the application's code)
+        interrupts.reraise()
+        traceback.print_exc()
+
+
+def _write(message: ForwardedLog) -> None:
+    attributes = message.attributes
+    logger = logging.getLogger(attributes["name"])
+    level = attributes["levelno"]
+    if level <= logger.manager.disable:
+        return
+
+    record = logger.makeRecord(
+        logger.name, level, attributes["pathname"], attributes["lineno"], attributes["msg"], args=(), exc_info=None
+    )
+    # The program's record factory may have redacted the message.
+    vars(record).update(attributes, msg=record.msg)
+
+    if not message.is_filtered:
+        verdict: object = logger.filter(record)
+        if not verdict:
+            return
+        if isinstance(verdict, logging.LogRecord):  # Since Python 3.12, a filter may replace the record.
+            record = verdict
+
+    handlers = list(handlers_of(logger))
     if not handlers and logging.lastResort is not None:
         handlers = [logging.lastResort]
 
@@ -69,7 +99,8 @@ class Forwarder(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Send a record, unless it is written in another way."""
-        if record.name == FAILURE_LOGGER or any(handlers_of(logging.getLogger(record.name))):
+        logger = logging.getLogger(record.name)
+        if record.name == FAILURE_LOGGER or any(handlers_of(logger)):
             return
 
         if self._forks != lifecycle.forks:
@@ -79,15 +110,28 @@ class Forwarder(logging.Handler):
             return
 
         try:
-            self._link.send(ForwardedLog(self._plain_attributes(record)))
+            self._link.send(ForwardedLog(self._plain_attributes(record), is_filtered=bool(logger.filters)))
         except Exception:  # noqa: BLE001  (as in any handler, a bad logging call must not fail its caller)
             self.handleError(record)
 
     def _plain_attributes(self, record: logging.LogRecord) -> dict[str, Any]:
         """Return a record's attributes, with text in place of the objects that the supervisor may fail to unpickle."""
         self.format(record)  # This sets `message` and `exc_text`.
-        attributes = vars(record) | {"msg": record.message, "args": None, "exc_info": None}
-        return {name: value if type(value) in _PLAIN_TYPES else str(value) for name, value in attributes.items()}
+        is_structured = isinstance(record.msg, dict)  # as with structlog, whose formatter expects the dictionary
+        message = record.msg if is_structured else record.message
+        attributes = vars(record) | {"msg": message, "args": (), "exc_info": None}
+        return {name: _plain(value) for name, value in attributes.items()}
+
+
+def _plain(value: Any, depth: int = 0) -> Any:
+    """Return a copy of a value that has only built-in types."""
+    if type(value) in _PLAIN_TYPES:
+        return value
+    if depth < MAX_DEPTH and isinstance(value, dict):
+        return {_plain(key, depth + 1): _plain(item, depth + 1) for key, item in value.items()}
+    if depth < MAX_DEPTH and type(value) in (list, tuple):
+        return type(value)(_plain(item, depth + 1) for item in value)
+    return str(value)
 
 
 def begin_forwarding(link: SupervisorLink, levels: dict[str, int] | None) -> None:

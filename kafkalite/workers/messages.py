@@ -219,6 +219,8 @@ class ForwardedLog(NamedTuple):
     """The attributes of a `logging.LogRecord` for which the worker has no handler."""
 
     attributes: dict[str, Any]
+    is_filtered: bool
+    """Whether its logger has filters in the worker. The program's are then the same ones, and must not run again."""
 
 
 class Failed(NamedTuple):
