@@ -357,6 +357,7 @@ class MirrorSession:
                 groups_due = now + GROUP_SECONDS
 
             copied_count = self._copy(stop, is_final=until == "end")
+            self._save_progress()
             for topic in self._topics.values():
                 topic.finish_creation()
 
@@ -466,6 +467,15 @@ class MirrorSession:
     def _send_progress(self, transaction: Transaction, topic: MirroredTopic, partition: int) -> None:
         """Add the progress of a partition to a transaction."""
         transaction.send(self._progress_topic, topic.partitions[partition].encode(), key=topic.route.key(partition))
+        topic.unsaved.discard(partition)
+
+    def _save_progress(self) -> None:
+        """Commit the progress that no record has carried, so that the next run does not report the same skips."""
+        unsaved = [(topic, number) for topic in self._topics.values() for number in sorted(topic.unsaved)]
+        if unsaved:
+            with self._producer.transaction() as transaction:
+                for topic, number in unsaved:
+                    self._send_progress(transaction, topic, number)
 
     def _copy(self, stop: threading.Event, *, is_final: bool) -> int:
         """Copy the records that are visible now, and return their number."""

@@ -57,6 +57,10 @@ class MirroredTopic:
         self.destination = Destination(target, self.target)
         self.partitions: list[PartitionProgress] = []
         self.has_other_sources = False
+        self.unsaved: set[int] = set()
+        """The partitions whose progress must be committed even without records: it is new, or has skipped some."""
+        self._reported_ends: dict[int, int] = {}
+        """The offsets up to which earlier runs have reported removed records, if they have copied none."""
 
         self._topic_ids = [urlsafe_b64decode(topic.topic_id + "==").hex() for topic in (self.source, self.target)]
         """The ids of the source's topic and of the copy, in hexadecimal."""
@@ -107,6 +111,11 @@ class MirroredTopic:
                     "that it was cloned with"
                 )
         self.verify(known)
+        self._reported_ends = {
+            number: progress.next_offset
+            for number, progress in enumerate(own)
+            if progress.last is None and progress.topic_ids == self._topic_ids
+        }
 
     def verify(self, known: StoredProgress) -> None:
         """Load this route's progress. Raise `OffsetConflictError` unless it is that of the source's log."""
@@ -265,8 +274,10 @@ class MirroredTopic:
             self.partitions.append(
                 PartitionProgress(self.route.source_id, self._topic_ids, target_partition, start, offsets)
             )
-            if start:
-                self._report_removed(number, 0, start)
+            reported_end = self._reported_ends.get(number, 0)
+            if reported_end < start:
+                self._report_removed(number, reported_end, start)
+            self.unsaved.add(number)
 
         self.check_merge()
         if new_partitions and len(ends) < count:
@@ -377,6 +388,7 @@ class MirroredTopic:
                 if self._reached(number) < log_starts[number]:
                     self._report_removed(number, self._reached(number), log_starts[number])
                 progress.next_offset = log_starts[number]
+                self.unsaved.add(number)
 
             end = ends.get(number, 0)
             if progress.next_offset >= end or end == self._read_ends.get(number):
