@@ -87,6 +87,25 @@ def test_a_new_group_has_lost_nothing(
     assert reported() == []
 
 
+def test_a_partition_that_was_added_while_the_group_was_empty_counts_from_its_beginning(
+    store: Store, topic: Topic[bytes, int], name: str, reported: Reported
+) -> None:
+    with store.consumer_group(name, topic) as group:
+        drain(group)
+    topic.alter(partitions=2)
+    topic.append_many(range(5), partition=1)
+    topic.delete_records({1: 3})
+
+    strict_group = store.consumer_group(name, topic, auto_offset_reset="error")
+    with strict_group, pytest.raises(OffsetOutOfRangeError, match="0 to 2"):
+        drain(strict_group)
+    with store.consumer_group(name, topic) as group:
+        offsets = drain(group)
+
+    assert offsets == [3, 4]
+    assert reported() == [(0, 2)]
+
+
 def test_the_error_repeats_until_the_group_seeks(store: Store, topic: Topic[bytes, int], name: str) -> None:
     read_two(store, topic, name)
     topic.delete_records({0: 8})

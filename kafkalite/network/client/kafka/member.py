@@ -212,6 +212,8 @@ class KafkaMember:
         self._consumer: Any = _new_consumer(cluster, topics, config, protocol_settings)
         self._first_assignment = Deadline(JOIN_SECONDS if "group_protocol" in protocol_settings else 0)
         """Until then, `sync` waits for the member's first assignment."""
+        self._trimmed_additions: set[PartitionKey] = set()
+        """Partitions that were added, and lost records, after the group last read their topic."""
         self._subscribe()
         self._original = {
             (name, number) for name, topic in self._topics.items() for number in range(topic.partition_count)
@@ -228,12 +230,32 @@ class KafkaMember:
         if names == self._names:
             return
         for name in set(names) - self._topics.keys():
-            self._topics[name] = self._catalog.get(name)
+            topic = self._catalog.get(name)
+            self._trimmed_additions |= self._find_trimmed_additions(topic)
+            self._topics[name] = topic
         self._names = names
         if names:
             self._consumer.subscribe(
                 list(names), on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost
             )
+
+    def _find_trimmed_additions(self, topic: TopicState) -> set[PartitionKey]:
+        """Return the partitions with removed records that follow the last one in which the group has an offset.
+
+        Members commit where they start, so these were added later. That holds only before this member subscribes:
+        afterward, the others in a new group may just have committed sooner.
+        """
+        if topic.partition_count == 1 or self._reset == "latest":
+            return set()
+        numbers = range(topic.partition_count)
+        trimmed = [number for number, (log_start, _) in self._catalog.bounds(topic, numbers).items() if log_start]
+        if not trimmed:
+            return set()
+
+        offsets = self._committed_offsets([(topic.name, number) for number in numbers], CALL_SECONDS)
+        started = [committed.partition for committed in offsets if committed.offset >= 0]
+        last_started = max(started, default=topic.partition_count)
+        return {(topic.name, number) for number in trimmed if number > last_started}
 
     def leave(self, *, is_final: bool) -> None:
         """Leave the group, once the poll in progress has returned. The client knows whether it is a static member."""
@@ -323,7 +345,7 @@ class KafkaMember:
     def _start_of(self, key: PartitionKey, committed: int, bounds: tuple[int, int]) -> int:
         """Return a partition's starting offset. `committed` is negative if the group has none."""
         log_start, end = bounds
-        if committed < 0 and key in self._original:
+        if committed < 0 and key in self._original and key not in self._trimmed_additions:
             return end if self._reset == "latest" else log_start
 
         offset = max(committed, 0)  # All records of an added partition are new.
