@@ -95,7 +95,7 @@ class OwnedPartitions:
                 log_start, end = bounds[log_id]
                 is_added = offset is None and member.is_new(topic, number)
                 if is_added:
-                    offset = 0
+                    offset = min(log_start, topic.added_start_offset)
                 if offset is None:
                     offset = self._visible_bounds_of(log_id)[1] if policy == "latest" else log_start
                 # With "error", only reading raises for removed records, so that the user can seek past them.

@@ -305,7 +305,9 @@ class ShareState:
         state_records: list[internal_logs.KeyedRecord] = []
         for key in _stateless(snapshot, keys):
             loaded = self._load(snapshot, key)
-            start = loaded.log_start_offset if key in keys_of_new_topics else 0
+            start = loaded.log_start_offset
+            if key not in keys_of_new_topics:
+                start = min(start, key.topic.added_start_offset)
             partition = self._new_partition(start)
             # An impossible previous state makes `_save` write a record. The locks stay as they are.
             self._save(key, loaded._replace(snapshot=PartitionSnapshot(-1)), partition, state_records, lock_rows=[])

@@ -63,6 +63,7 @@ class TopicDescription(NamedTuple):
     unchosen: bool
     logs: list[list[int]]
     settings: dict[str, Any]
+    added_start: int = 0
 
 
 class Signature:

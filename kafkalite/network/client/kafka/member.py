@@ -348,7 +348,10 @@ class KafkaMember:
         if committed < 0 and key in self._original and key not in self._trimmed_additions:
             return end if self._reset == "latest" else log_start
 
-        offset = max(committed, 0)  # All records of an added partition are new.
+        offset = committed
+        if committed < 0:  # All records of an added partition are new.
+            name, _ = key
+            offset = min(log_start, self._topics[name].added_start_offset)
         if offset < log_start and self._reset == "error":
             return offset  # Only reading raises for removed records, so that the user can seek past them.
         return self._valid_offset(key, offset, bounds, "earliest" if committed < 0 else self._reset)

@@ -100,7 +100,15 @@ def _described(call: Call, topic: TopicState) -> TopicDescription:
     sees_all = call.allows("TOPIC", topic.name, "DESCRIBE_CONFIGS")
     names = topic.settings if sees_all else _PUBLIC_SETTINGS
     settings = {name: topic.settings[name] for name in names}
-    return TopicDescription(topic.name, topic.topic_id, topic.created_ms, topic.is_unchosen, topic.extents, settings)
+    return TopicDescription(
+        topic.name,
+        topic.topic_id,
+        topic.created_ms,
+        topic.is_unchosen,
+        topic.extents,
+        settings,
+        topic.added_start_offset,
+    )
 
 
 # Permissions
