@@ -114,6 +114,7 @@ def test_the_cost_does_not_depend_on_backlog_or_history(tmp_path: Path, operatio
     for size in (2, 40):
         with closing(Tasks(tmp_path / f"{size}.klite")) as app:
             task = declare(app, lambda _text: 1)
+            start_pool(app)  # Only a store's first pool checks all stored arguments against `result_ttl`.
             lose_worker(app, task.enqueue(""))
             for number in range(size):
                 task.using(unique=str(number)).enqueue("")
