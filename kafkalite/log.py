@@ -5,6 +5,7 @@ The logger is silent until the application configures logging, or runs a worker 
 
 A retry loop has an `Outage`. A message that records or clients can cause again and again goes to `rarely`. Both log the
 first occurrence, then one after 1, 2, 4 … minutes and at least hourly, and the end. The rest is logged at DEBUG.
+A message that `is_essential`, such as the only trace of a discarded record, loses only its traceback to these limits.
 
 Every logger comes from `log`, whose filter escapes and shortens a record before any handler sees it.
 
@@ -252,7 +253,9 @@ class Outage:
         else:
             self.record(ERROR, f"{summary}: {error!r}", error)
 
-    def record(self, level: int, text: str, exc_info: BaseException | bool | None = None) -> None:
+    def record(
+        self, level: int, text: str, exc_info: BaseException | bool | None = None, *, is_essential: bool = False
+    ) -> None:
         """Record an occurrence, and log it if it is the first, has a new cause, or is the first of an interval."""
         now = monotonic()
         if self._is_shared and now - self._last_at >= MIN_INTERVAL_SECONDS:
@@ -268,6 +271,9 @@ class Outage:
         first_line, _, _ = text.partition("\n")
         has_just_begun = now - self._began_at < MIN_INTERVAL_SECONDS
         is_logged = self._admit_line(first_line, has_just_begun)
+        if is_essential and not is_logged:
+            log(self._logger).log(level, "%s", first_line)
+            return
         if is_logged and not has_just_begun:
             text += f" ({self._totals(now)})"
 
@@ -370,14 +376,21 @@ class RepeatedLog:
     def __init__(self, logger: str) -> None:
         self._logger = logger
 
-    def log(self, level: int, message: str, *arguments: object, exc_info: BaseException | bool | None = False) -> None:
+    def log(
+        self,
+        level: int,
+        message: str,
+        *arguments: object,
+        exc_info: BaseException | bool | None = False,
+        is_essential: bool = False,
+    ) -> None:
         """Log as `logging.Logger.log` does, unless similar lines were logged recently."""
         if not log(self._logger).isEnabledFor(level):
             return
         key = (self._logger, level, message)
         if key not in _repeated:
             _repeated[key] = Outage("", self._logger, is_shared=True)
-        _repeated[key].record(level, message % arguments, exc_info)
+        _repeated[key].record(level, message % arguments, exc_info, is_essential=is_essential)
 
     info = partialmethod(log, INFO)
     warning = partialmethod(log, WARNING)

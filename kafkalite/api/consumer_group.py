@@ -729,7 +729,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 message += f". To avoid this error, pass {CHOICES}"
             raise DeserializationError(message, error.record) from error
 
-        rarely.warning("group %r: %s; %s", self.group_id, message, _LOGGED_ACTIONS[policy])
+        rarely.warning(
+            "group %r: %s; %s", self.group_id, message, _LOGGED_ACTIONS[policy], is_essential=policy == "skip"
+        )
         self._store_position(confirms=True)
 
     def _send_dead_letter(

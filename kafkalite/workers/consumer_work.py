@@ -805,7 +805,7 @@ class ConsumerWork:
         report = partial(give_up, self._job, attempt_info, text, failure, error)
 
         if self._job.settings["on_error"] == "skip":
-            log_failure(link, logging.ERROR, f"{text}; skipped", report(), failure.lines)
+            log_failure(link, logging.ERROR, f"{text}; skipped", report(), failure.lines, is_discarded=True)
             self._finish(taken, 1)
             self._commit_positions()  # The supervisor forgets the record's history, so a crash must not repeat it.
             return

@@ -174,9 +174,9 @@ class SupervisorLink:
             self._responses.put(None)  # for the next request
         return response
 
-    def log(self, level: int, text: str) -> None:
+    def log(self, level: int, text: str, *, is_essential: bool = False) -> None:
         """Have the supervisor write a line to the log."""
-        self.send(LogMessage(level, text))
+        self.send(LogMessage(level, text, is_essential))
 
     def identify(self, member_id: str) -> None:
         """Report the member's id if it has changed."""

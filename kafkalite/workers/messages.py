@@ -209,10 +209,11 @@ class Hang(NamedTuple):
 
 
 class LogMessage(NamedTuple):
-    """A message for the log."""
+    """A message for the log. One that `is_essential` gets a line despite the limits on repeated messages."""
 
     level: int
     text: str
+    is_essential: bool
 
 
 class ForwardedLog(NamedTuple):

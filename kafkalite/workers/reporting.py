@@ -22,11 +22,16 @@ _log: Final = log(FAILURE_LOGGER)
 rarely: Final = RepeatedLog(_log.name)
 
 
-def log_failure(link: SupervisorLink, level: int, text: str, error: BaseException | None, lines: str) -> None:
-    """Log a failure with its exception. `lines` is the traceback for the supervisor's copy."""
-    rarely.log(level, "worker %d: %s", link.number, text, exc_info=error)
+def log_failure(
+    link: SupervisorLink, level: int, text: str, error: BaseException | None, lines: str, *, is_discarded: bool = False
+) -> None:
+    """Log a failure with its exception. `lines` is the traceback for the supervisor's copy.
+
+    A record that `is_discarded` leaves no other trace, so it gets a line however many others have failed.
+    """
+    rarely.log(level, "worker %d: %s", link.number, text, exc_info=error, is_essential=is_discarded)
     if not _is_written_here(level):
-        link.log(level, f"{text}{lines}")
+        link.log(level, f"{text}{lines}", is_essential=is_discarded)
 
 
 def fail_pool(

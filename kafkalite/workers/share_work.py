@@ -326,7 +326,8 @@ class ShareWork:
         error = give_up(self._job, self._job.attempt_info(record[:3], number), f"{name} {reason}", failure, error)
 
         where = "sent to the dead letter topic" if self.has_dead_letter else "there is no dead letter topic"
-        log_failure(self._link, logging.ERROR, f"{name} {reason}; archived, {where}", error, failure.lines)
+        text = f"{name} {reason}; archived, {where}"
+        log_failure(self._link, logging.ERROR, text, error, failure.lines, is_discarded=not self.has_dead_letter)
 
     def _acknowledge(
         self, record: Record[Any, Any], kind: AcknowledgeType, delay: float = 0.0, message: str | None = None

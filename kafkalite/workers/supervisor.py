@@ -406,7 +406,9 @@ class Supervisor:
             case messages.Joined():
                 process.member_id = message.member_id
             case messages.LogMessage():
-                rarely.log(message.level, "worker %d: %s", process.number, message.text)
+                rarely.log(
+                    message.level, "worker %d: %s", process.number, message.text, is_essential=message.is_essential
+                )
             case messages.ForwardedLog():
                 forwarded_logs.write(message)
             case messages.Failed():
@@ -599,7 +601,7 @@ class Supervisor:
         text = f"{call.name} {reason}"
         attempt = self._job.attempt_info(call.position, call.attempt)
         error = give_up(self._job, attempt, text, failure_with_stack(text, stack), None)
-        rarely.error("%s; archived", text, exc_info=error)
+        rarely.error("%s; archived", text, exc_info=error, is_essential=True)
 
     def _log_timeout(self, process: WorkerProcess, timeout: Timeout) -> None:
         call = timeout.call

@@ -104,6 +104,16 @@ def test_one_success_does_not_end_a_shared_outage(time: Time, caplog: pytest.Log
     assert caplog.messages[1:] == ["a task works again (it failed 10 times in 0 s)"]
 
 
+@pytest.mark.usefixtures("time")
+def test_an_essential_message_loses_only_its_traceback(caplog: pytest.LogCaptureFixture) -> None:
+    for number in range(20):
+        rarely.error("record %d", number, exc_info=KeyError(), is_essential=True)
+    log.end_repeated()
+
+    assert caplog.messages == [f"record {number}" for number in range(20)]
+    assert [bool(record.exc_info) for record in caplog.records] == [True] * 5 + [False] * 15
+
+
 def test_omitted_lines_are_counted_and_logged_at_debug(time: Time, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG):
         for number in range(50):

@@ -1,10 +1,12 @@
 """A worker logs its own failures, with their exceptions, and each failure is written once."""
 
+import re
 import sys
 from pathlib import Path
 
 import pytest
 
+from kafkalite.log import MAX_SIMILAR
 from tests.kit.procs import Child
 
 PROGRAM = """
@@ -31,6 +33,20 @@ if __name__ == "__main__":
         jobs.append(b"")
         group = getattr(store, group_kind)("workers", jobs)
         group.run(handle, retries=1, backoff=0, on_error=on_error, until="end")
+"""
+SKIPPING_PROGRAM = """
+import logging
+import kafkalite
+
+{setup}
+
+def handle(record):
+    raise KeyError("customer")
+
+if __name__ == "__main__":
+    with kafkalite.connect("jobs.klite") as store:
+        store.topic("jobs").append_many([b""] * 20)
+        store.{group_kind}("workers", "jobs").run(handle, retries=0, on_error="skip", until="end")
 """
 POOLS = [("consumer_group", "skip"), ("consumer_group", "raise"), ("share_group", "skip")]
 
@@ -71,3 +87,18 @@ def test_failures_are_not_printed_again_if_the_program_logs_them(tmp_path: Path)
     _, standard_error = run_pool(tmp_path, "consumer_group", "main", "skip")
 
     assert "KeyError" not in standard_error
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("group_kind", ["consumer_group", "share_group"])
+@pytest.mark.parametrize("setup", ["", "logging.basicConfig()"], ids=["supervisor", "worker"])
+def test_every_discarded_record_has_one_line(tmp_path: Path, group_kind: str, setup: str) -> None:
+    (tmp_path / "pool.py").write_text(SKIPPING_PROGRAM.format(setup=setup, group_kind=group_kind))
+
+    with Child([sys.executable, "pool.py"], cwd=tmp_path) as program:
+        program.succeed()
+        standard_error = "\n".join(program.complaints)
+
+    offsets = re.findall(r"offset (\d+) failed", standard_error)
+    assert sorted(map(int, offsets)) == list(range(20))
+    assert standard_error.count("Traceback") == MAX_SIMILAR

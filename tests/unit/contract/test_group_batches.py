@@ -1,6 +1,7 @@
 """`ConsumerGroup.batches(max_records=, max_wait=)`."""
 
 import random
+import re
 from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any
@@ -84,6 +85,18 @@ def test_an_invalid_record_splits_its_batch_without_another_wait(store: Store) -
         batches = values(group.batches(max_records=1201, max_wait=AN_HOUR), count=2)
 
     assert batches == [list(range(600)), list(range(600, 1200))]
+
+
+@only("file")
+def test_every_skipped_record_is_logged(store: Store, caplog: pytest.LogCaptureFixture) -> None:
+    topic = store.topic("t", value=int)
+    store.topic("t").append_many([b"no int"] * 20)
+    topic.append(1)
+
+    with store.consumer_group("g", topic, on_error="skip") as group:
+        values(group.batches(), count=1)
+
+    assert re.findall(r"offset (\d+)", caplog.text) == [str(offset) for offset in range(20)]
 
 
 @only("file")
