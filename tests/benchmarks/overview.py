@@ -1,4 +1,4 @@
-"""`python -m tests.benchmarks.overview` measures the README's table in one run, within three minutes.
+"""`python -m tests.benchmarks.overview` measures the README's table in one run, within five minutes.
 
 It compares kafkalite with SQLite, Redis and huey, whose programs are in `overview_systems`. A round measures every row.
 Within a row, the systems take turns in a random order. Each turn has new files and closes them, so no system's
@@ -12,6 +12,7 @@ import multiprocessing
 import os
 import platform
 import random
+import re
 import statistics
 import sys
 import time
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from kafkalite import accelerator
+from kafkalite.system import disk
 from tests.benchmarks import everyday, report
 from tests.benchmarks.experiments import in_turns, seconds_of
 from tests.benchmarks.overview_systems import HUEY_TASKS, KAFKALITE_TASKS, Kafkalite, Record, Redis, Sqlite, Value
@@ -52,9 +54,20 @@ class Sizes(NamedTuple):
     latencies: int = 100
     warm_up: int = 100
     """The calls, live records or round trips that precede the measured ones."""
+    writers: int = 16
+    writing_s: float = 1.5
 
 
-QUICK: Final = Sizes(rounds=1, calls=10, backlog=2 * BATCH_RECORDS, indexed=BATCH_RECORDS, latencies=3, warm_up=1)
+QUICK: Final = Sizes(
+    rounds=1,
+    calls=10,
+    backlog=2 * BATCH_RECORDS,
+    indexed=BATCH_RECORDS,
+    latencies=3,
+    warm_up=1,
+    writers=2,
+    writing_s=0.01,
+)
 
 
 # Records and checks
@@ -118,6 +131,60 @@ def append(system: type[Peer], directory: Path, sizes: Sizes, *, durable: bool) 
     return seconds
 
 
+def append_for_a_while(system: type[Peer], directory: Path, seconds: float, parent: Connection) -> None:
+    """Append from the parent's signal on. Send it the time before the first call, and the time after each call."""
+    (record,) = orders(1)
+    with system.opened(directory, durable=True) as log:
+        log.append(*record)
+        parent.send(None)
+        parent.recv()
+
+        times = [time.monotonic()]
+        while times[-1] < times[0] + seconds:
+            log.append(*record)
+            times.append(time.monotonic())
+
+        parent.send(times)
+        parent.recv()  # Closing now would disturb the writers that have not finished.
+
+
+def run_writers(system: type[Peer], directory: Path, sizes: Sizes) -> list[list[float]]:
+    """Let several processes append at the same time, and return the times that each has sent."""
+    context = multiprocessing.get_context("spawn")
+    with opened(system, directory) as log, contextlib.ExitStack() as stack:
+        pipes = []
+        for _ in range(sizes.writers):
+            pipe, writers_end = context.Pipe()
+            pipes.append(stack.enter_context(pipe))
+            writer = context.Process(target=append_for_a_while, args=(system, directory, sizes.writing_s, writers_end))
+            with writers_end:
+                writer.start()
+            stack.callback(writer.join)
+            stack.callback(writer.kill)
+
+        for pipe in pipes:
+            wait_for_message(pipe)
+        for pipe in pipes:
+            pipe.send(None)
+        times_by_writer = [wait_for_message(pipe) for pipe in pipes]
+
+        check("number of orders", len(log.stored("orders")), sum(map(len, times_by_writer)))
+    return times_by_writer
+
+
+def concurrent_append(system: type[Peer], directory: Path, sizes: Sizes) -> float:
+    times_by_writer = run_writers(system, directory, sizes)
+    start = min(times[0] for times in times_by_writer)
+    end = max(times[-1] for times in times_by_writer)
+    call_count = sum(len(times) - 1 for times in times_by_writer)
+    return (end - start) / call_count
+
+
+def longest_concurrent_append(system: type[Peer], directory: Path, sizes: Sizes) -> float:
+    times_by_writer = run_writers(system, directory, sizes)
+    return max(after - before for times in times_by_writer for before, after in itertools.pairwise(times))
+
+
 def send(system: type[Peer], directory: Path, sizes: Sizes) -> float:
     records = orders(sizes.backlog)
     with opened(system, directory) as log:
@@ -162,7 +229,7 @@ def receive_live_records(system: type[Peer], directory: Path, count: int, parent
 
 def wait_for_message(child: Connection) -> Any:
     if not child.poll(PATIENCE_S):
-        raise RuntimeError(f"the consumer did not receive its records within {PATIENCE_S} s")
+        raise RuntimeError(f"a child process sent no message within {PATIENCE_S} s")
     return child.recv()
 
 
@@ -194,13 +261,14 @@ def live_record(system: type[Peer], directory: Path, sizes: Sizes) -> float:
     return statistics.median(seconds[sizes.warm_up :])
 
 
-def pipeline_stage(system: type[Peer], directory: Path, sizes: Sizes) -> float:
+def pipeline_stage(system: type[Peer], directory: Path, sizes: Sizes, *, in_bulk: bool = False) -> float:
     records = orders(sizes.backlog)
     with opened(system, directory) as log:
         log.send_all(records)
+        run_stage = log.run_bulk_stage if in_bulk else log.run_stage
 
         start = time.perf_counter()
-        batch_count = log.run_stage(invoice_for)
+        batch_count = run_stage(invoice_for)
         seconds = time.perf_counter() - start
 
         check("invoices", log.stored("invoices"), [(key, invoice_for(order)) for key, order in records])
@@ -260,10 +328,13 @@ SYSTEMS: Final = (*LOGS, Huey)
 ROWS: Final = (
     Row("Append one record, flushed", LOGS, partial(append, durable=True)),
     Row("Append one record, unflushed", LOGS, partial(append, durable=False)),
+    Row(f"Append from {Sizes().writers} processes, per record", LOGS, concurrent_append),
+    Row(f"Append from {Sizes().writers} processes, the longest call", LOGS, longest_concurrent_append),
     Row("Send through a producer, per record", LOGS, send),
     Row("Consume a backlog in a group, per record", LOGS, consume),
     Row("Deliver a live record to another process", LOGS, live_record),
     Row("Run an exactly-once pipeline stage, per record", LOGS, pipeline_stage),
+    Row("Run that stage with send_many, per record", LOGS, partial(pipeline_stage, in_bulk=True)),
     Row(f"Look up a key among {Sizes().indexed:,} records", LOGS, look_up),
     Row("Enqueue a task", TASK_QUEUES, enqueue),
     Row(f"Run a task and get its result (huey polls every {POLL_S * 1000:g} ms)", TASK_QUEUES, round_trip),
@@ -275,6 +346,7 @@ class Outcome:
     """The seconds of each round, by row and system."""
 
     sizes: Sizes
+    file_system: str = "an unknown file system"
     load: float = field(default_factory=lambda: os.getloadavg()[0])
     samples: dict[tuple[Row, type[Peer]], list[float]] = field(default_factory=dict)
 
@@ -306,13 +378,26 @@ class Outcome:
 
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
-            f"Python {platform.python_version()}; {', '.join(versions)}. Medians; rounds: {self.sizes.rounds}."
+            f"{self.file_system}, Python {platform.python_version()}; {', '.join(versions)}. "
+            f"Medians; rounds: {self.sizes.rounds}."
         )
 
 
-def measure(sizes: Sizes, directory: Path) -> Outcome:
-    outcome = Outcome(sizes)
-    for number, row in itertools.product(range(sizes.rounds), ROWS):
+def describe_file_system(directory: Path) -> str:
+    """Return the type of the file system. On ext4, the cost of a flush also depends on whether it has a journal."""
+    kind = disk.file_system_type(directory)
+    if kind != "ext4":
+        return kind
+
+    device = directory.stat().st_dev
+    device_name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    has_journal = any(Path("/proc/fs/jbd2").glob(f"{device_name}-*"))
+    return "ext4 with a journal" if has_journal else "ext4 without a journal"
+
+
+def measure(sizes: Sizes, directory: Path, rows: Sequence[Row]) -> Outcome:
+    outcome = Outcome(sizes, describe_file_system(directory))
+    for number, row in itertools.product(range(sizes.rounds), rows):
         sys.stderr.write(f"round {number + 1} of {sizes.rounds}: {row.name} ...\n")
         systems = [system for system in row.systems if not system.missing()]
         for system, seconds in in_turns(row.measure)(systems, directory, sizes).items():
@@ -324,6 +409,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.overview", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="one very short round: shows that it works")
     parser.add_argument("--rounds", type=int, default=Sizes().rounds, metavar="N", help="default: %(default)s")
+    parser.add_argument("--only", default="", metavar="REGEX", help="measure only the rows whose name matches")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
     parser.add_argument(
         "--directory",
@@ -335,7 +421,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
 
     sizes = QUICK if options.quick else Sizes(rounds=options.rounds)
-    outcome = measure(sizes, options.directory.resolve())
+    rows = [row for row in ROWS if re.search(options.only, row.name)]
+    outcome = measure(sizes, options.directory.resolve(), rows)
 
     report.show(outcome)
     if options.markdown:

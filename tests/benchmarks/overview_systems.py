@@ -92,6 +92,17 @@ class Kafkalite(peers.Peer):
                 batch_count += 1
         return batch_count
 
+    def run_bulk_stage(self, transform: Transform) -> int:
+        """Like `run_stage`, with one call for the invoices of a batch. The peers' stages already work that way."""
+        batch_count = 0
+        with self.store.consumer_group(GROUP, self.orders, enable_auto_commit=False) as group:
+            for batch in group.batches(max_records=BATCH_RECORDS, until="end"):
+                with self.store.transaction(group) as transaction:
+                    invoices = [transform(order) for order in batch.values]
+                    transaction.send_many(self.invoices, invoices, keys=batch.keys)
+                batch_count += 1
+        return batch_count
+
     def store_for_lookups(self, records: Sequence[Record]) -> None:
         with self.store.producer() as producer:
             for key, value in records:
@@ -174,6 +185,8 @@ class Sqlite(peers.Sqlite):
             batch_count += 1
         return batch_count
 
+    run_bulk_stage = run_stage
+
     def store_for_lookups(self, records: Sequence[Record]) -> None:
         rows = ((key, encode(value)) for key, value in records)
         self.execute("begin immediate")
@@ -255,6 +268,8 @@ class Redis(peers.Redis):
                 transaction.execute()
             batch_count += 1
         return batch_count
+
+    run_bulk_stage = run_stage
 
     def store_for_lookups(self, records: Sequence[Record]) -> None:
         for batch in batches_of(records):
