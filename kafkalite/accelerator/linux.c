@@ -162,7 +162,25 @@ static PyObject *find_open_segment(Commit *commit, PyObject *journal, int64_t se
     return PyTuple_GetItem(cached_file, CACHED_FILE_SEGMENT);
 }
 
-/* Write the commit's frames to the journal, and with `checks_link` check that their file is linked.
+/* Let the disk write a commit's frames while the index commits, which shortens the flush that follows. If earlier
+ * commits are unflushed, their flush writes the same page, and one write for all of them is cheaper. */
+static void start_write_back(Commit *commit, int fd, int64_t file_offset, int64_t size)
+{
+    volatile uint64_t *words = flush_words(fixed(commit, FIXED_FLUSH_WORDS));
+    uint64_t durable = load64(commit->positions + POSITIONS_AT_DURABLE);
+    uint64_t previous_tail = load64(commit->old_positions + POSITIONS_AT_TAIL);
+    if (words == NULL || words[FLUSH_WORD_DUE_NS] != 0 || durable != previous_tail) {
+        return;
+    }
+
+    /* The flags that wait must not be added: they consume write errors, which the flush has to report. */
+    Py_BEGIN_ALLOW_THREADS
+    sync_file_range(fd, file_offset, size, SYNC_FILE_RANGE_WRITE);
+    Py_END_ALLOW_THREADS
+}
+
+/* Write the commit's frames to the journal. `checks_link` says that no flush follows, which would check that their
+ * file is linked.
  *
  * Returns false on error, or to decline. It also declines if the write or the check fails: Committer._write_frames then
  * repeats both, and reports the error. */
@@ -197,6 +215,7 @@ bool write_directly(Commit *commit, bool checks_link)
     if (checks_link) {
         return is_segment_linked(commit, journal, segment_of(position), fd);
     }
+    start_write_back(commit, fd, file_offset, size);
     return true;
 }
 

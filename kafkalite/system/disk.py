@@ -51,6 +51,8 @@ _pwritev: Callable[[int, Sequence[bytes | memoryview], int], int] = native.pwrit
 _MAX_READ_BYTES: Final = 1 << 30
 ZEROS: Final = bytes(1024 * 1024)
 """A buffer of zeros. Its length is also the size of the chunks in which long ranges are scanned or copied."""
+MAX_FILL_BYTES: Final = 64 * 1024
+"""The largest write of zeros. Linux caches a write as one folio, and a later flush of a few bytes visits all of it."""
 PAGE: Final = mmap.PAGESIZE
 MAP_ALIGNMENT: Final = mmap.ALLOCATIONGRANULARITY
 SHARED_FILE_SYSTEMS: Final = frozenset((
@@ -366,7 +368,9 @@ def fill_with_zeros(fd: int, start: int, end: int) -> None:
     """
     while start < end:
         fault_point("zeros")
-        start += _pwritev(fd, (ZEROS[: end - start],), start)
+        chunk_end = min(end, start + len(ZEROS))
+        while start < chunk_end:
+            start += _pwritev(fd, (ZEROS[: min(chunk_end - start, MAX_FILL_BYTES)],), start)
 
 
 def is_zeros(fd: int, start: int, end: int) -> bool:
