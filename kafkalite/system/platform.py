@@ -45,6 +45,8 @@ class Platform(Protocol):
 
     MAPS_PIN_SPACE: bool
     """Whether a map of a file, in any process, prevents holes in it."""
+    WAKES_THROUGH_PIPES: bool
+    """Whether a `Receiver` is a pipe, which one read empties, and not a socket, which needs one for each message."""
     NAME: str
     OPEN_FILE_LIMIT: str
     """What `open_file_limit` is called in messages."""
@@ -177,6 +179,15 @@ class Platform(Protocol):
 
         A platform that can count a receiver's unread bytes also returns False if it has `max_unread_bytes`.
         """
+
+    def open_sender(self, directory: int, name: str, /) -> int | None:
+        """Return a descriptor for `send`, or None if the entry has no `Receiver`, or is not a pipe.
+
+        Until the descriptor is closed, `is_listening` is true for the entry in all processes.
+        """
+
+    def send(self, fd: int, message: bytes, max_unread_bytes: int, /) -> bool:
+        """Like `notify`, through a descriptor of `open_sender`. Only unread bytes reveal that the receiver is gone."""
 
     # Processes
 

@@ -21,6 +21,7 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      256     8  sealed: 1 until the first writer has unsealed the store, under WRITE (`storage.unsealing`)
      264     8  era due: 1 if unsealing includes a new era
      272     8  rebuild steps: incremented while the first process rebuilds the index (`storage.rebuild_progress`)
+     280     8  entries version: a random number, replaced after an entry for wake-ups is created or removed (`wakeup`)
      512   896  the process that last took each lock (128 each, by the lock's number): see `processes`. It is not
                 written atomically, and used only for messages
     1536    25  the signature of the first process's kernel and clock: see `machine`
@@ -69,6 +70,7 @@ _AT_TABLE_WORDS: Final = 240
 _AT_SEALED: Final = 256
 _AT_ERA_DUE: Final = 264
 _AT_REBUILD_STEPS: Final = 272
+_AT_ENTRIES_VERSION: Final = 280
 _AT_HOLDERS: Final = 512
 _AT_MACHINE: Final = 1536
 _AT_EPOCHS: Final = 4096
@@ -130,6 +132,7 @@ class SharedPage:
         self.is_sealed = self._words(_AT_SEALED, 1)
         self.is_era_due = self._words(_AT_ERA_DUE, 1)
         self.rebuild_steps = self._words(_AT_REBUILD_STEPS, 1)
+        self.entries_version = self._words(_AT_ENTRIES_VERSION, 1)
         self.epochs = self._words(_AT_EPOCHS, GROUPS)
         self.table_words = self._words(_AT_TABLE_WORDS, 2)
         self.table_inodes = self._words(_AT_TABLE_INODES, MAX_TABLES)
@@ -205,6 +208,14 @@ class SharedPage:
             second_end = 0
         return max(first_end, second_end), due_ns
 
+    def change_entries_version(self) -> None:
+        """Make writers list the entries for wake-ups again. Unlike a counter, a random number needs no lock."""
+        version = int.from_bytes(disk.random_bytes(_WORD_BYTES))
+        try:
+            self.entries_version[0] = version
+        except ValueError:  # The page is closed.
+            return
+
     def arm(self, log_id: int, count: int = 1) -> None:
         """Record that a reader is about to sleep until one of `count` consecutive logs grows.
 
@@ -248,6 +259,7 @@ class SharedPage:
             self.is_sealed,
             self.is_era_due,
             self.rebuild_steps,
+            self.entries_version,
             self.epochs,
         )
         for view in views:

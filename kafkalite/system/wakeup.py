@@ -22,6 +22,10 @@ Creating an entry costs more than a wake-up, so a wait leaves its entry *idle*, 
 takes it. An idle entry belongs to the `Interest` that used it last. It is removed when that is released or garbage
 collected, or the store is closed. It arms nothing, so writers meet it only while they wake another reader of its logs.
 Even that ends: a writer removes a pipe with `MAX_UNREAD_BYTES`, and a reader that finds as many replaces its entry.
+
+Listing `run/` and opening a pipe also cost more than a wake-up. So a writer keeps its *listing*, with some open pipes,
+until the shared page shows that an entry was created or removed. To avoid SIGPIPE, it opens them for reading too. The
+pipe of a killed reader therefore does not look abandoned while a writer keeps it, but it still fills and is removed.
 """
 
 import functools
@@ -44,6 +48,8 @@ MAX_SLEEP: Final = 1.0
 POLL_SLEEP: Final = 0.01
 MAX_IDLE_ENTRIES: Final = 16
 """How many idle entries a process keeps for a store. This bounds what readers that are not waiting cost writers."""
+MAX_KEPT_PIPES: Final = 16
+"""How many pipes of readers a process keeps open for a store. It opens any others for each wake-up."""
 MAX_SLOTS: Final = 128
 """A message is cut after this many slots, and a full pipe drops it. So a sleeper that reads as many checks all logs."""
 RECEIVE_BYTES: Final = 4096
@@ -127,6 +133,35 @@ class _IdleEntry(NamedTuple):
     """Who may take it: a wait with this filter, or this watcher of an event loop."""
 
 
+class _Listing(NamedTuple):
+    """The entries of `run/`, as a writer last found them."""
+
+    version: int
+    """The value of `SharedPage.entries_version` before the directory was read."""
+    filters: dict[str, Callable[[int], bool]]
+    """The filter of each entry, by name."""
+    pipes: dict[str, disk.OpenFile]
+    """The pipes that are kept open, by name. They are closed when no thread uses the listing anymore."""
+
+    def keep_pipe(self, directory_fd: int, name: str) -> disk.OpenFile | None:
+        """Open an entry's pipe and keep it, or return None if it cannot be kept."""
+        if len(self.pipes) >= MAX_KEPT_PIPES:
+            return None
+        fd = native.open_sender(directory_fd, name)
+        if fd is None:
+            return None
+        return self.pipes.setdefault(name, disk.OpenFile(fd))
+
+
+def _unlink_entry(page: SharedPage, directory_fd: int, name: str) -> None:
+    """Remove an entry's name, and make writers forget it."""
+    try:
+        disk.unlink(Path(name), directory_fd)
+    finally:
+        # If the name is already gone, the process that removed it may have been killed before this step.
+        page.change_entries_version()
+
+
 class Wakeup:
     """The wake-ups of one store in one process."""
 
@@ -136,6 +171,7 @@ class Wakeup:
         self._directory = disk.OpenFile(disk.open_directory(directory)) if directory else None
         self._idle: dict[weakref.ref[Interest], _IdleEntry] = {}
         """The idle entries by owner, oldest first. Whoever pops one has it alone, so finalizers need no lock."""
+        self._listing: _Listing | None = None
 
     def notify(self, log_ids: Iterable[int]) -> None:
         """Wake all readers that wait for one of these logs. Call this after publishing.
@@ -150,8 +186,10 @@ class Wakeup:
 
         if armed_slots:
             # The caller's commit has succeeded, so a failure to wake readers must not be reported as its error.
-            with interrupts.suppress(OSError, ImportError, KafkaliteError):
+            try:
                 self._send(armed_slots)
+            except (OSError, ValueError, ImportError, KafkaliteError):
+                interrupts.reraise()
 
     def notify_groups(self, group_slots: Iterable[int]) -> None:
         """Wake the members of the groups with these epoch slots."""
@@ -164,19 +202,44 @@ class Wakeup:
         if directory is None:
             return
 
-        for name in disk.names_in(directory.fd):
-            if not name.endswith(_SUFFIX):
-                continue
-            _, _, slot_filter = name.rpartition("-")
-            matches = _parse_filter(slot_filter)
+        listing = self._listing
+        # A new listing keeps no pipes yet. That would be wasted if the entries change before every wake-up.
+        keeps_pipes = True
+        if listing is None or listing.version != self.page.entries_version[0]:
+            listing = self._list_entries(directory.fd)
+            keeps_pipes = False
+
+        message = array("H", slots[:MAX_SLOTS]).tobytes()
+        for name, matches in listing.filters.items():
             if not any(map(matches, slots)):
                 continue
 
-            with interrupts.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
-                message = array("H", slots[:MAX_SLOTS]).tobytes()
-                is_listening = native.notify(directory.fd, name, message, MAX_UNREAD_BYTES)
+            try:
+                pipe = listing.pipes.get(name)
+                if pipe is None and keeps_pipes:
+                    pipe = listing.keep_pipe(directory.fd, name)
+                if pipe is None:
+                    is_listening = native.notify(directory.fd, name, message, MAX_UNREAD_BYTES)
+                else:
+                    is_listening = native.send(pipe.fd, message, MAX_UNREAD_BYTES)
                 if not is_listening:
-                    disk.unlink(Path(name), directory.fd)
+                    _unlink_entry(self.page, directory.fd, name)
+            except (OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
+                interrupts.reraise()
+
+    def _list_entries(self, directory_fd: int) -> _Listing:
+        """Replace the listing, and return the new one."""
+        listing = _Listing(self.page.entries_version[0], filters={}, pipes={})
+        for name in disk.names_in(directory_fd):
+            if name.endswith(_SUFFIX):
+                _, _, slot_filter = name.rpartition("-")
+                listing.filters[name] = _parse_filter(slot_filter)
+
+        self._listing = listing
+        if self._directory is None:
+            # Another thread has closed the store, perhaps too early to find this listing.
+            self._listing = None
+        return listing
 
     def remove_abandoned(self) -> None:
         """Remove the entries of killed processes. `notify` does not find those that waited for an idle log."""
@@ -190,7 +253,7 @@ class Wakeup:
                 continue
             with interrupts.suppress(OSError, ValueError, KafkaliteError):  # The entry may just have been removed.
                 if unfinished_suffix or not native.is_listening(directory.fd, name):
-                    disk.unlink(Path(name), directory.fd)
+                    _unlink_entry(self.page, directory.fd, name)
 
     def wait(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
         """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
@@ -269,6 +332,7 @@ class Wakeup:
     def close(self) -> None:
         # Clear the directory first: a wait that keeps its entry after this loop then sees that it must remove it.
         self._directory = None
+        self._listing = None
         for owner in self._idle.copy():
             self._remove_idle(owner)
 
@@ -313,6 +377,7 @@ class Sleeper:
             # If there is no room for the entry, or the process has dropped its privileges, the sleeper polls instead.
             with interrupts.suppress(OSError, ImportError):
                 self.receiver = native.listen(directory.fd, self._name, disk.access_of(directory.fd))
+                self._page.change_entries_version()
 
     def renew(self) -> None:
         """Replace an expired entry. Wake-ups may have been lost, so the caller must arm and check for records again."""
@@ -344,12 +409,14 @@ class Sleeper:
 
         `received` has the bytes that the caller has already read from the receiver.
         """
-        with interrupts.suppress(BlockingIOError):
+        try:
             while self.receiver is not None:
                 message = self.receiver.recv(RECEIVE_BYTES)
-                if not message:
-                    break
                 received += message
+                if not message or (native.WAKES_THROUGH_PIPES and len(message) < RECEIVE_BYTES):
+                    break
+        except BlockingIOError:
+            interrupts.reraise()
 
         if len(received) >= MAX_UNREAD_BYTES:
             self.has_expired = True
@@ -369,5 +436,5 @@ class Sleeper:
         if self._directory is not None and self._owner_pid == disk.process_id():
             # If the name cannot be removed now, `Wakeup.notify` removes it later.
             with interrupts.suppress(OSError, KafkaliteError):
-                disk.unlink(Path(self._name), self._directory.fd)
+                _unlink_entry(self._page, self._directory.fd, self._name)
         self.receiver = None

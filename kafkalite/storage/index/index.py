@@ -88,7 +88,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import Flushed, SharedPage
 
-SCHEMA: Final = 17
+SCHEMA: Final = 18
 """The version of the tables, and of all else that running processes share, such as the shared page and member files.
 
 Releases with the same number can have a store open together. tests/project/test_shared_layouts.py checks the layouts.

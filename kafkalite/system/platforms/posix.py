@@ -36,6 +36,7 @@ _C_INT_BYTES: Final = 4
 _PERMISSION_BITS: Final = 0o777
 _CHMOD_LETTERS: Final = {os.R_OK: "r", os.W_OK: "w", os.X_OK: "X"}
 
+WAKES_THROUGH_PIPES = True
 OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
 pread = os.pread
 user_id = os.geteuid
@@ -293,7 +294,6 @@ class Fifo:
         self._file = io.FileIO(_open(name, os.O_RDWR, 0, directory), "r+")
         self.fileno = self._file.fileno
         self.close = self._file.close
-        self.send = self._file.write
 
         # Another user may control the directory, and may have put a different file under this name.
         status = os.fstat(self.fileno())
@@ -304,9 +304,10 @@ class Fifo:
     def recv(self, size: int) -> bytes:
         return os.read(self.fileno(), size)
 
-    def unread_bytes(self) -> int:
-        count = fcntl.ioctl(self.fileno(), termios.FIONREAD, bytes(_C_INT_BYTES))
-        return int.from_bytes(count, sys.byteorder)
+
+def _unread_bytes(fd: int) -> int:
+    count = fcntl.ioctl(fd, termios.FIONREAD, bytes(_C_INT_BYTES))
+    return int.from_bytes(count, sys.byteorder)
 
 
 def listen(directory: int, name: str, access: FileAccess) -> Fifo:
@@ -355,9 +356,25 @@ def notify(directory: int, name: str, message: bytes, max_unread_bytes: int) -> 
     """Write a message to a pipe of `listen`, and return whether it has a reader that empties it."""
     # The tests come after the write, so that they do not delay the reader.
     with contextlib.closing(Fifo(directory, name)) as fifo:
-        fifo.send(message)
-        unread_bytes = fifo.unread_bytes()
-    return unread_bytes < max_unread_bytes and is_listening(directory, name)
+        is_emptied = send(fifo.fileno(), message, max_unread_bytes)
+    return is_emptied and is_listening(directory, name)
+
+
+def open_sender(directory: int, name: str) -> int | None:
+    """Open a pipe of `listen` for many calls of `send`, or return None if it has no reader."""
+    if not is_listening(directory, name):
+        return None
+    with contextlib.closing(Fifo(directory, name)) as fifo:
+        return fcntl.fcntl(fifo.fileno(), fcntl.F_DUPFD_CLOEXEC, descriptors.STANDARD.stop)
+
+
+def send(fd: int, message: bytes, max_unread_bytes: int) -> bool:
+    """Write a message to an open pipe, and return whether it has fewer than `max_unread_bytes`."""
+    try:
+        os.write(fd, message)
+    except BlockingIOError:  # The pipe is full.
+        interrupts.reraise()
+    return _unread_bytes(fd) < max_unread_bytes
 
 
 # Processes

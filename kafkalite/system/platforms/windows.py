@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 assert sys.platform == "win32"
 
 NAME = "Windows"
+WAKES_THROUGH_PIPES = False
 OPEN_FILE_LIMIT = "Windows"
 MAPS_PIN_SPACE = True
 LISTS_PROCESSES = False
@@ -632,6 +633,14 @@ def notify(directory: int, name: str, message: bytes, _max_unread_bytes: int) ->
         sender.setblocking(False)
         sender.sendto(message, ("127.0.0.1", port))
     return True
+
+
+def open_sender(_directory: int, _name: str) -> int | None:
+    return None
+
+
+def send(_fd: int, _message: bytes, _max_unread_bytes: int) -> bool:
+    raise AssertionError("`open_sender` returns no descriptor")
 
 
 # Processes
