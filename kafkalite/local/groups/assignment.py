@@ -2,7 +2,8 @@
 
 Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
 `LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
-records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`).
+records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`),
+unless it is the only one.
 
 A partition is identified by its log id, and an `Owner` is its topic and partition number. Where a method takes `ends`,
 these are the offsets at which the read stops, by log id. None means that it follows the partitions forever.
@@ -267,6 +268,13 @@ class OwnedPartitions:
             reader = self.readers[log_id]
             if reader.has_rest or reader.log.has_looked_up():
                 return log_id  # the current turn continues, without reading the index
+
+        if log_id is not None and len(self.readers) == 1:
+            # A sole partition keeps its turn, because looking it up takes no longer than finding what has changed.
+            if self._may_read(log_id, ends) and self.has_next(log_id):
+                return log_id
+            self._engine.read(self._pending.update)  # This keeps `catalog` current.
+            return None
 
         # This gives a turn to each partition that has changed since the last update.
         self._engine.read(self._pending.update)

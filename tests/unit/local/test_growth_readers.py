@@ -60,6 +60,19 @@ def test_a_record_costs_the_same_with_more_partitions(store: Store, follow: Foll
     assert_flat(cost(4), cost(100), slack=20)
 
 
+def test_a_member_with_one_partition_does_not_search_the_journal(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    topic = store.topic("t")
+    with store.consumer_group("g", topic) as group:
+        assert group.poll(0.01) == []
+        topic.append(b"x")
+
+        with monkeypatch.context() as patch:
+            patch.delattr(changes.Changes, "peek")
+            records = group.poll(0.01)
+
+    assert [record.value for record in records] == [b"x"]
+
+
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("between", ["many commits", "a new segment", "a new topic"])
 def test_a_record_is_found_when_the_journal_cannot_name_its_log(
