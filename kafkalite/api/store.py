@@ -606,9 +606,12 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         self._handle.check_open()
         check_timeout(timeout)
 
-        deadline = Deadline(timeout)
-        self._handle.writer.resolve_in_doubt(timeout)
-        self._backend.admin.flush(deadline.timeout())
+        # A local flush itself waits for the commits in doubt. A server cannot know of those that are still in transit.
+        if self._backend.is_remote:
+            deadline = Deadline(timeout)
+            self._handle.writer.resolve_in_doubt(timeout)
+            timeout = deadline.timeout()
+        self._backend.admin.flush(timeout)
 
     def check(self, *, progress: Progress | None = None) -> "kafkalite.reports.CheckReport":
         """Verify the whole journal and compare the index with it. Other processes may keep writing.

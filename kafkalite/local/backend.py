@@ -289,7 +289,7 @@ class LocalAdmin:
         start_cleaner(self._engine)
 
     def flush(self, timeout: float | None) -> None:
-        self._engine.flush(timeout)
+        self._engine.flush_submitted(timeout)
 
     def compact(self, purge: bool) -> "CompactReport":
         return cleaner_of(self._engine).compact(purge)

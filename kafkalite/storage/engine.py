@@ -444,13 +444,25 @@ class Engine:
         """Return when every operation that this process has submitted is visible, or has failed."""
         deadline = Deadline(timeout)
         self.check_open()
-        if not self.is_read_only and self.committer.has_queued:
-            # A thread that has timed out may have left its operation in the queue. The barrier waits for those.
-            self.commit(Barrier(decide=lambda _: []), timeout, waits=False)
+        if not self.is_read_only:
+            self._wait_for_queued(timeout)
 
         positions = self.positions()
         if positions.published < positions.tail:
             self.flush(deadline.timeout())
+
+    def flush_submitted(self, timeout: float | None) -> None:
+        """Like `flush`, but first wait until each operation of this process is appended, or has failed."""
+        deadline = Deadline(timeout)
+        self.check_open()
+        if not self.is_read_only:
+            self._wait_for_queued(timeout)
+            self._flush(deadline)
+
+    def _wait_for_queued(self, timeout: float | None) -> None:
+        """Wait for the operations in the queue, where a thread that has timed out may have left its own."""
+        if self.committer.has_queued:
+            self.commit(Barrier(decide=lambda _: []), timeout, waits=False)
 
     def _publish_later(self, end: int) -> None:
         """Make sure that position `end` is published soon. Its writer may have given up on the flush, or died.
