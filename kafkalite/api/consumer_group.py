@@ -626,7 +626,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
             lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
-            if partition is not None and timer is not None:
+            if partition is not None and timer is not None and self._needs_backlogs(member, timer):
                 partition = timer.due_partition(member, ends)
                 if partition is None:
                     self._sleep(timer.seconds_to_wait())
@@ -645,6 +645,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             # Compaction may have replaced unread records with later ones. The iteration then continues to those.
             if not ends.extend_at_end(member.positions, member.owned):
                 return None
+
+    def _needs_backlogs(self, member: Member[Any], timer: BatchTimer) -> bool:
+        """Return whether the timer has to count the unread records before a ready partition is read."""
+        # The timer also lets partitions take turns, and a remote member fills its buffer while it counts.
+        return timer.max_wait > 0 or len(member.positions) > 1 or self._backend.is_remote
 
     def _sleep(self, seconds: float) -> None:
         """Sleep briefly. With asyncio, `_wait` raises to end the blocking call, so that a canceled task is noticed."""

@@ -26,7 +26,7 @@ class BatchTimer:
 
     def __init__(self, max_records: int, max_wait: float) -> None:
         self.max_records = max_records
-        self._max_wait = max_wait
+        self.max_wait = max_wait
         self._deadlines: dict[Hashable, Deadline] = {}
         """The partition that has waited longest is first, so a busy one starves no other."""
         self._due_ends: dict[Hashable, int] = {}
@@ -43,8 +43,8 @@ class BatchTimer:
             del self._deadlines[partition]
         for partition in backlogs:
             if partition not in self._deadlines:
-                self._deadlines[partition] = Deadline(self._max_wait)
-                if self._max_wait >= MIN_NOTED_WAIT:
+                self._deadlines[partition] = Deadline(self.max_wait)
+                if self.max_wait >= MIN_NOTED_WAIT:
                     self._next_notes[partition] = Deadline(NOTE_SECONDS)
         self._write_due_notes(member)
 
@@ -78,7 +78,7 @@ class BatchTimer:
         if offset != member.positions[partition] or has_user_metadata:
             return
 
-        note = wait_notes.filling(self._max_wait)
+        note = wait_notes.filling(self.max_wait)
         if note not in metadata:
             # librdkafka may return arbitrary bytes after the last terminator.
             other_notes = metadata[: metadata.rfind(";") + 1]
@@ -89,7 +89,7 @@ class BatchTimer:
         """Return the note that was committed with this offset, or else an empty string."""
         if self._noted_offsets.get(partition) != offset:
             return ""
-        return wait_notes.filling(self._max_wait)
+        return wait_notes.filling(self.max_wait)
 
     def seconds_to_wait(self) -> float:
         """Return the time until `due_partition` should be called again."""
