@@ -336,7 +336,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         group = self._checked_sync()
         # If this task is canceled, it leaves its loop over the batch, maybe before the thread begins the commit.
         limits = group._commit_limits(offsets)
-        await self._call_queue.call(in_this_context(partial(group._commit, offsets, metadata, limits)))
+        await self._call_queue.call(in_this_context(partial(group._guarded_commit, offsets, metadata, limits)))
 
     committed = in_call_queue(sync.ConsumerGroup.committed)
     position = in_call_queue(sync.ConsumerGroup.position)

@@ -824,7 +824,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _commit_limits(self, offsets: Mapping[TopicPartition, int] | None) -> dict[InFlightBatch, int]:
         """Return the in-flight batch with the offset to commit, if the program is in a loop over it. Takes no lock."""
-        if offsets is None and self._earlier_loops.have_records_ahead():
+        if offsets is None and self._earlier_loops and self._earlier_loops.have_records_ahead():
             raise TransactionStateError(
                 f"commit() covers all records that group {self.group_id!r} has delivered, but a loop or an iterator "
                 "over those of an earlier poll is unfinished: commit after its end, or pass the offsets to commit"
@@ -836,7 +836,6 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             return {}
         return {batch: loops.commit_limit(batch.position(confirms=True))}
 
-    @lifecycle.call
     def _commit(
         self,
         offsets: Mapping[TopicPartition, int] | None,
@@ -877,6 +876,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             # transaction would fail.
             member.has_forfeited = False
 
+    # The asyncio API needs this guard. `commit` has its own, and saves the cost of a second one.
+    _guarded_commit = lifecycle.call(_commit)
+
     def _warn_of_commits_within_a_batch(self) -> None:
         """Warn a program that seems to commit each record of a batch, although its first commit has covered them all.
 
@@ -908,6 +910,13 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         if self._in_flight is not None:
             offsets[self._in_flight.partition] = self._in_flight.position(confirms=True)
         return offsets
+
+    def _uncommitted_offsets(self, member: Member[Any]) -> dict[Any, int]:
+        """Like `_delivered_offsets`, but without the in-flight record's offset if that is committed already."""
+        offsets = dict(member.positions)
+        if self._in_flight is not None:
+            offsets[self._in_flight.partition] = self._in_flight.position(confirms=True)
+        return member.uncommitted(offsets)
 
     def committed(self) -> dict[TopicPartition, int | None]:
         """Look up the group's committed offsets.
@@ -1094,7 +1103,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             # a record that was delivered and is not committed.
             is_rebalancing = self._callback_depth > 0
             must_rewind = self._offsets_in_doubt is not None
-            if not is_rebalancing and not must_rewind and not member.uncommitted(self._delivered_offsets(member)):
+            if not is_rebalancing and not must_rewind and not self._uncommitted_offsets(member):
                 member.sync()
 
             self._transaction_member = member
@@ -1144,7 +1153,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
             if self._offsets_in_doubt is not None:
                 return None
-            offsets = member.uncommitted(self._delivered_offsets(member))
+            offsets = self._uncommitted_offsets(member)
             if not offsets:
                 return None
             self._sends.flush()
@@ -1200,11 +1209,11 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
     def _rewind(self, timeout: float) -> None:
         """Return to the committed offsets, if `_begin_rewind` has asked for that. Raises `KafkaTimeoutError`."""
-        member = self._checked_member()
         offsets = self._offsets_in_doubt
         if offsets is None:
             return
 
+        member = self._checked_member()
         try:
             if offsets:
                 # The committed offsets are reliable only once the last commit is visible, or can no longer be stored.

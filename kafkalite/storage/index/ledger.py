@@ -169,7 +169,8 @@ def mark_affected(transaction: lmdb.Transaction, facts: Rows) -> None:
                 for first_log, log_count in msgpack.unpackb(old_value)["logs"]:
                     log_ids += _logs_with_totals(transaction, first_log, first_log + log_count)
 
-    index.put_rows(transaction, [(key_of(CHANGED, log_id), b"") for log_id in log_ids])
+    for log_id in log_ids:
+        transaction.put(key_of(CHANGED, log_id), b"")
 
 
 def _logs_with_totals(transaction: lmdb.Transaction, start: int, end: int) -> Iterator[int]:
