@@ -274,9 +274,10 @@ class Membership:
         for _ in range(MAX_SYNC_HEARTBEATS):
             self._read_page_epoch = self.page.epochs[self.slot]
             group = self._step(self._heartbeat_events)
-            if self._report_topic_changes():
+            has_current_target = group.target_epoch == group.epoch
+            if has_current_target and self._report_topic_changes():
                 continue
-            if group.target_epoch == group.epoch or not self._compute_target():
+            if has_current_target or not self._compute_target():
                 break
 
         member = group.members[self.member_id]
