@@ -197,6 +197,18 @@ def test_store_flush_recovers_from_a_failed_flush(
     assert engine.index.positions().flush_failed == 0
 
 
+def test_store_flush_covers_an_operation_that_was_left_in_the_queue(path: Path) -> None:
+    with kafkalite.connect(path, durability="commit") as store:
+        engine = engine_of(store)
+        operation = append(b"timed out")
+        engine.committer._queue.append(operation)
+
+        store.flush()
+
+        assert operation.offsets == [0]
+        assert engine.positions().durable >= operation.end
+
+
 def test_an_idempotent_batch_is_recognized_when_it_is_sent_again(engine: Engine, bad_disk: BadDisk) -> None:
     fields = {"producer_id": 7, "producer_epoch": 0, "base_sequence": 0}
     bad_disk.broken = True
