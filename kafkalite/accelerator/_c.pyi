@@ -52,6 +52,10 @@ def extend_run(
     /,
 ) -> tuple[Any, int, int, int, int]: ...
 
+# Returns the timestamps, keys, values and headers of a native payload without offset deltas, as `native.unpack` does.
+# A column that is nil is None.
+def unpack_columns(payload: bytes | memoryview, count: int, base_timestamp: int, /) -> tuple[Any, ...] | None: ...
+
 # `table._find`, if the catalog has this epoch and the records are published. Returns their locations, the start and the
 # end of the rest, and the journal's tail if that is not published, or else 0. With `is_all`, the search also covers
 # records that are not published, and declines if it finds one.

@@ -147,6 +147,7 @@ enum Counter {
     CHECKS,
     LOOKUPS,
     RUNS,
+    PAYLOADS,
     COMMITS,
     RECORDS,
     FLUSHES,

@@ -68,6 +68,20 @@ static inline bool skip_headers(Slice *column, uint64_t *count)
     return true;
 }
 
+/* Return a header as a new tuple, or NULL on error. */
+static PyObject *new_header(Slice name, Slice value)
+{
+    PyObject *name_object = PyUnicode_DecodeUTF8((const char *)name.data, (Py_ssize_t)name.size, NULL);
+    if (name_object == NULL) {
+        return NULL;
+    }
+    PyObject *value_object = value.data == NULL ? Py_NewRef(Py_None) : BYTES(value.data, value.size);
+    PyObject *header = value_object == NULL ? NULL : PyTuple_Pack(HEADER_ITEMS, name_object, value_object);
+    Py_DECREF(name_object);
+    Py_XDECREF(value_object);
+    return header;
+}
+
 /* Set `headers` to a new tuple with the next record's headers. Returns false if memory runs out, perhaps without an
  * exception. Even then, the caller releases the tuple. */
 static bool take_headers(Decoder *decoder, PyObject **headers)
@@ -88,7 +102,7 @@ static bool take_headers(Decoder *decoder, PyObject **headers)
         if (!read_header(column, &name, &value)) {
             return false;
         }
-        PyObject *header = Py_BuildValue("s#y#", name.data, (Py_ssize_t)name.size, value.data, (Py_ssize_t)value.size);
+        PyObject *header = new_header(name, value);
         if (header == NULL) {
             return false;
         }
@@ -540,7 +554,116 @@ static PyObject *extend_run(PyObject *Py_UNUSED(module), PyObject *arguments)
     return result;
 }
 
+/* Whole batches */
+
+/* Return a new reference to a tuple of all keys or all values, or to None if the column is nil, or NULL on error. */
+static PyObject *take_all_bytes(Decoder *decoder, int column)
+{
+    Slice input = decoder->columns[column];
+    if (input.data == NULL) {
+        return Py_NewRef(Py_None);
+    }
+
+    PyObject *items = PyTuple_New((Py_ssize_t)decoder->record_count);
+    for (Py_ssize_t index = 0; items != NULL && index < decoder->record_count; index++) {
+        Slice bytes;
+        read_bytes(&input, &bytes);
+        PyObject *item = take_bytes(decoder, bytes);
+        if (item == NULL || PyTuple_SetItem(items, index, item) < 0) {
+            Py_CLEAR(items);
+        }
+    }
+    return items;
+}
+
+/* Return a new reference to a list of all timestamps, or to None if the column is nil, or NULL on error. */
+static PyObject *take_all_timestamps(const Decoder *decoder)
+{
+    Slice input = decoder->columns[COLUMN_TIMESTAMPS_MS];
+    if (input.data == NULL) {
+        return Py_NewRef(Py_None);
+    }
+
+    PyObject *items = PyList_New((Py_ssize_t)decoder->record_count);
+    PyObject *item = NULL;
+    int64_t previous_timestamp = 0;
+    for (Py_ssize_t index = 0; items != NULL && index < decoder->record_count; index++) {
+        int64_t timestamp = decoder->base_timestamp;
+        read_delta(&input, &timestamp);
+
+        /* A producer sends many records in each millisecond. They share an object. */
+        bool is_repeated = index > 0 && timestamp == previous_timestamp;
+        item = is_repeated ? Py_NewRef(item) : PyLong_FromLongLong(timestamp);
+        if (item == NULL || PyList_SetItem(items, index, item) < 0) {
+            Py_CLEAR(items);
+        }
+        previous_timestamp = timestamp;
+    }
+    return items;
+}
+
+/* Return a new reference to a list of each record's headers, or to None if the column is nil, or NULL on error. */
+static PyObject *take_all_headers(Decoder *decoder)
+{
+    if (decoder->columns[COLUMN_HEADERS].data == NULL) {
+        return Py_NewRef(Py_None);
+    }
+
+    PyObject *items = PyList_New(0);
+    for (int64_t index = 0; items != NULL && index < decoder->record_count; index++) {
+        PyObject *headers = NULL;
+        if (!take_headers(decoder, &headers)) {
+            Py_CLEAR(headers);
+            fail_without_memory();
+        }
+        if (!append_new(items, headers)) {
+            Py_CLEAR(items);
+        }
+    }
+    return items;
+}
+
+/* Return a new tuple of the timestamps, keys, values and headers. Returns NULL on error, or to decline a payload that
+ * is invalid, is too large, or has offset deltas. */
+static PyObject *unpack_payload(Decoder *decoder, Slice payload)
+{
+    if (payload.size > MAX_DECODED_BYTES || !open_columns(decoder, payload)) {
+        return NULL;
+    }
+    if (decoder->columns[COLUMN_OFFSETS].data != NULL) {
+        return NULL;
+    }
+
+    PyObject *timestamps = take_all_timestamps(decoder);
+    PyObject *keys = timestamps == NULL ? NULL : take_all_bytes(decoder, COLUMN_KEYS);
+    PyObject *values = keys == NULL ? NULL : take_all_bytes(decoder, COLUMN_VALUES);
+    PyObject *headers = values == NULL ? NULL : take_all_headers(decoder);
+    /* "N" steals each reference, and fails if one is NULL. */
+    return Py_BuildValue("NNNN", timestamps, keys, values, headers);
+}
+
+/* _c.unpack_columns(). Returns a new reference to a tuple, or to None if it declines, or NULL on error. */
+static PyObject *unpack_columns(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    Py_buffer payload;
+    long long count;
+    long long base_timestamp;
+    if (!PyArg_ParseTuple(arguments, "y*LL", &payload, &count, &base_timestamp)) {
+        return NULL;
+    }
+
+    Decoder decoder = {.record_count = count, .base_timestamp = base_timestamp};
+    PyObject *columns = unpack_payload(&decoder, (Slice){payload.buf, (size_t)payload.len});
+    PyBuffer_Release(&payload);
+    if (columns == NULL) {
+        return decline(PAYLOADS);
+    }
+    accepted[PAYLOADS]++;
+    return columns;
+}
+
 PyMethodDef decoder_functions[] = {
+    VARARGS(unpack_columns),
     VARARGS(extend_run),
     {0},
 };

@@ -103,13 +103,14 @@ bool frame_chain(const uint8_t *header, const uint8_t *prefix, uint64_t digest, 
 static PyObject *counts(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(arguments))
 {
     /* clang-format off */
-    return Py_BuildValue("{s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)}",
-                         "checks",  accepted[CHECKS],  declined[CHECKS],
-                         "lookups", accepted[LOOKUPS], declined[LOOKUPS],
-                         "runs",    accepted[RUNS],    declined[RUNS],
-                         "commits", accepted[COMMITS], declined[COMMITS],
-                         "records", accepted[RECORDS], declined[RECORDS],
-                         "flushes", accepted[FLUSHES], declined[FLUSHES]);
+    return Py_BuildValue("{s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)}",
+                         "checks",   accepted[CHECKS],   declined[CHECKS],
+                         "lookups",  accepted[LOOKUPS],  declined[LOOKUPS],
+                         "runs",     accepted[RUNS],     declined[RUNS],
+                         "payloads", accepted[PAYLOADS], declined[PAYLOADS],
+                         "commits",  accepted[COMMITS],  declined[COMMITS],
+                         "records",  accepted[RECORDS],  declined[RECORDS],
+                         "flushes",  accepted[FLUSHES],  declined[FLUSHES]);
     /* clang-format on */
 }
 

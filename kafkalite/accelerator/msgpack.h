@@ -119,7 +119,7 @@ static inline bool read_string(Slice *input, Slice *text)
 }
 
 /* Read a binary value or nil. After a failure, `bytes` is nil too. */
-static inline bool read_bytes(Slice *input, Slice *bytes)
+static inline bool read_any_bytes(Slice *input, Slice *bytes)
 {
     *bytes = (Slice){NULL, 0};
     if (read_nil(input)) {
@@ -131,6 +131,21 @@ static inline bool read_bytes(Slice *input, Slice *bytes)
         return false;
     }
     return read_slice(input, size, bytes);
+}
+
+/* Do what read_any_bytes() does. The case of a short value is small enough for the compiler to put it into loops. */
+static inline Py_ALWAYS_INLINE bool read_bytes(Slice *input, Slice *bytes)
+{
+    enum { AT_SIZE = 1, AT_DATA = 2 };
+
+    const uint8_t *item = input->data;
+    if (input->size < AT_DATA || *item != TAG_BIN8 || item[AT_SIZE] > input->size - AT_DATA) {
+        return read_any_bytes(input, bytes);
+    }
+    size_t size = item[AT_SIZE];
+    *bytes = (Slice){item + AT_DATA, size};
+    *input = (Slice){item + AT_DATA + size, input->size - AT_DATA - size};
+    return true;
 }
 
 /* Read an integer in any of its encodings. Also returns false if it exceeds INT64_MAX. */

@@ -174,7 +174,7 @@ def exact(data: bytes) -> memoryview:
 
 
 def compare_batches(seed: int, cases: int) -> int:
-    """Decode random batches in a run and in a lookup. Return how many lookups the accelerator has accepted."""
+    """Decode random batches alone, in a run and in a lookup. Return how many lookups the accelerator has accepted."""
     chance = random.Random(seed)
     accepted_before = accepted("lookups")
     first_batch = batch.decode(envelope.to_bytes(native.encode([b"first"], base_timestamp=0)))
@@ -189,11 +189,12 @@ def compare_batches(seed: int, cases: int) -> int:
         offset = max(0, base_offset + chance.choice(deltas)) % 2**63
 
         agreed(partial(runs.extend, *first_batch, [data]))
+        agreed(partial(batch.decode, data))
 
         page = _look_up_in_c(framed, offset, base_offset + sealed.last_offset_delta)
         if page:
             fetched_batches, *_ = page
-            _, expected = batch.records_at(data, [offset])
+            _, expected = in_python(partial(batch.records_at, data, [offset]))
             assert list(zip(*fetched_batches[0].columns, strict=True)) == expected, bytes(data)
     return accepted("lookups") - accepted_before
 
@@ -388,7 +389,7 @@ def check_leaks(path: Path, seed: int, calls: int) -> None:
             return function(arguments[0], iter(later_batches), *arguments[2:])
         return function(*arguments)
 
-    names = ("get_record", "find_key", "read_key", "find_batches", "read_batches", "extend_run")
+    names = ("get_record", "find_key", "read_key", "find_batches", "read_batches", "extend_run", "unpack_columns")
     replacements: dict[str, Any] = {name: partial(repeat, getattr(accelerator.c, name)) for name in names}
     with mock.patch.multiple(accelerator.c, **replacements):
         while call_count < calls:

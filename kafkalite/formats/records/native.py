@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 import msgpack
 
+from kafkalite import accelerator
 from kafkalite.config import INT64_MAX, KIB, MIB
 from kafkalite.errors import CorruptRecordError, SerializationError
 from kafkalite.formats.records import compression
@@ -301,6 +302,24 @@ def _counted_columns(envelope: Envelope, data: bytes | memoryview) -> Any:
 
 def unpack(envelope: Envelope, payload: bytes | memoryview, with_headers: bool = True) -> Columns:
     """Like `decode`, for a payload that is already decompressed."""
+    # The accelerator keeps the GIL for the whole payload, which a server's request with its budget must not do.
+    may_use_c = accelerator.is_enabled and with_headers and current_budget() is None
+    is_plain = len(payload) <= MAX_COMPRESSED_ENTRIES and not envelope.attributes & LOG_APPEND_TIME
+    if may_use_c and is_plain:
+        count = envelope.count
+        if unpacked := accelerator.c.unpack_columns(payload, count, envelope.base_timestamp):
+            timestamps, keys, values, headers = unpacked
+            return Columns(
+                range(envelope.base_offset, envelope.base_offset + count),
+                (envelope.base_timestamp,) * count if timestamps is None else timestamps,
+                (None,) * count if keys is None else keys,
+                values,
+                (NO_HEADERS,) * count if headers is None else headers,
+            )
+    return _unpack_in_python(envelope, payload, with_headers)
+
+
+def _unpack_in_python(envelope: Envelope, payload: bytes | memoryview, with_headers: bool) -> Columns:
     try:
         if len(payload) <= SMALL_BYTES:
             columns = msgpack.unpackb(payload, use_list=False)

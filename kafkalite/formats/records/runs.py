@@ -111,7 +111,11 @@ def extend(
 
 def concatenate(parts: Iterable[Columns]) -> Columns:
     """Return the records of consecutive batches or runs as one set of columns."""
-    return Columns._make(list(chain.from_iterable(pieces)) for pieces in zip(*parts, strict=True))
+    joined: list[list[Any]] = [[] for _ in Columns._fields]
+    for part in parts:
+        for column, piece in zip(joined, part, strict=True):
+            column.extend(piece)
+    return Columns._make(joined)
 
 
 def size_of(columns: Columns) -> int:

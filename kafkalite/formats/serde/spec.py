@@ -157,7 +157,8 @@ class OptionalSerde(Immutable, Generic[T]):
 
     def deserialize_many(self, datas: Sequence[bytes | None], /) -> list[T | None]:
         """Return the value, or `None`, of each element."""
-        if NoneType not in set(map(type, datas)):
+        # `all` is the faster check, but it also fails for empty bytes.
+        if all(datas) or None not in datas:
             return cast("list[T | None]", self.inner.deserialize_many(datas))
         values = iter(self.inner.deserialize_many([data for data in datas if data is not None]))
         return [None if data is None else next(values) for data in datas]

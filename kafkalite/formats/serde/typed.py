@@ -228,7 +228,7 @@ class TypedSerde(Immutable, Generic[T]):
         except Exception:  # noqa: BLE001  (one by one finds the invalid record, and raises its error)
             interrupts.reraise()
             return [self.deserialize(data) for data in datas]
-        if codec.classes is None and NoneType in set(map(type, values)):
+        if codec.classes is None and not all(values) and NoneType in set(map(type, values)):
             return [self.deserialize(data) for data in datas]
         return values
 

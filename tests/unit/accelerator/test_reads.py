@@ -103,7 +103,12 @@ def test_hostile_stores(path: Path, seed: int) -> None:
 
 
 def test_hostile_batches(seed: int) -> None:
-    assert 1000 < accelerated_reads.compare_batches(seed, 10_000) < 9000
+    payloads_before = accepted("payloads")
+
+    lookups = accelerated_reads.compare_batches(seed, 10_000)
+
+    assert 1000 < lookups < 9000
+    assert accepted("payloads") - payloads_before > 500
 
 
 def test_transactions_of_kafka_clients(open_store: OpenStore, path: Path, seed: int) -> None:
