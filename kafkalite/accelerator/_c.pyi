@@ -91,8 +91,8 @@ def read_key(
     /,
 ) -> tuple[list[Any], int, int, int] | None: ...
 
-# Finds and reads the last record of a key. Returns that record, and the journal's tail as `find_key` does. The record
-# is None if the key has none, or if it is a tombstone.
+# Finds and reads the last record of a key. Returns the fields of its `Record`, and the journal's tail as `find_key`
+# does. In place of the fields is None if the key has no record, or if it is a tombstone.
 def get_record(
     transaction: object,
     flush_words: memoryview,
@@ -101,7 +101,6 @@ def get_record(
     token: bytes,
     journal: object,
     get_decompress: Callable[[], object],
-    record_type: type,
     topic: str,
     partition: int,
     /,

@@ -49,54 +49,40 @@ static bool read_fields(Log log, Decoder *decoder, Location location, PyObject *
     return take_record(decoder, fields);
 }
 
-/* Return a new reference to a Record with these fields, or to None for a tombstone, or NULL on error. */
-static PyObject *new_record(PyObject *record_type, PyObject *topic, PyObject *partition, PyObject *const *fields)
+/* The arguments of get_record(). */
+enum {
+    GET_TRANSACTION,
+    GET_FLUSH_WORDS,
+    GET_EPOCH,
+    GET_LOG_ID,
+    GET_TOKEN,
+    GET_JOURNAL,
+    GET_DECOMPRESS,
+    GET_TOPIC,
+    GET_PARTITION,
+    GET_ARGUMENTS,
+};
+
+/* Return a new reference to a tuple with a Record's fields, or to None for a tombstone, or NULL on error. */
+static PyObject *pack_fields(PyObject *topic, PyObject *partition, PyObject *const *fields)
 {
     if (fields[COLUMN_VALUES] == Py_None) {
         return Py_NewRef(Py_None);
     }
-    PyObject *record_fields = PyTuple_Pack(7, topic, partition, fields[COLUMN_OFFSETS], fields[COLUMN_TIMESTAMPS_MS],
-                                           fields[COLUMN_KEYS], fields[COLUMN_VALUES], fields[COLUMN_HEADERS]);
-    return new_named_tuple(record_type, record_fields);
+    return PyTuple_Pack(7, topic, partition, fields[COLUMN_OFFSETS], fields[COLUMN_TIMESTAMPS_MS], fields[COLUMN_KEYS],
+                        fields[COLUMN_VALUES], fields[COLUMN_HEADERS]);
 }
 
-/* _c.get_record(). Returns a new reference to a tuple, or to None if it declines, or NULL on error. */
-static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
+/* Return what pack_fields() returns for the record that a search has found. Also returns NULL to decline. */
+static PyObject *read_record(PyObject *const *arguments, const Search *search)
 {
-    Location location;
-    Search search = {
-        .start = NOT_GIVEN,
-        .end = INT64_MAX,
-        .limit = 1,
-        .includes_unpublished = true,
-        .is_backward = true,
-        .locations = &location,
-    };
-    Log log;
-    Decoder decoder = {0};
-    PyObject *record_type;
-    PyObject *topic;
-    PyObject *partition;
-    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOOO", &search.transaction, &search.flush_words, &search.epoch,
-                          &search.log_id, &search.token, &search.token_size, &log.journal, &decoder.get_decompress,
-                          &record_type, &topic, &partition)) {
-        return NULL;
-    }
-    log.id = search.log_id;
-
-    if (!search_key(&search)) {
-        return decline(LOOKUPS);
-    }
-    if (search.count == 0) {
-        accepted[LOOKUPS]++;
-        return Py_BuildValue("OK", Py_None, unpublished_tail(&search));
-    }
-
+    Log log = {arguments[GET_JOURNAL], search->log_id};
+    Decoder decoder = {.get_decompress = arguments[GET_DECOMPRESS]};
     PyObject *batch = NULL;
     PyObject *fields[COLUMNS] = {0};
     PyObject *record = NULL;
-    if (read_fields(log, &decoder, location, &batch, fields)) {
-        record = new_record(record_type, topic, partition, fields);
+    if (read_fields(log, &decoder, search->locations[0], &batch, fields)) {
+        record = pack_fields(arguments[GET_TOPIC], arguments[GET_PARTITION], fields);
     }
 
     for (int column = 0; column < COLUMNS; column++) {
@@ -104,7 +90,44 @@ static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *arguments)
     }
     Py_XDECREF(batch);
     close_decoder(&decoder);
+    return record;
+}
 
+/* _c.get_record(). Returns a new reference to a tuple, or to None if it declines, or NULL on error. */
+static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count)
+{
+    if (!check_argument_count(count, GET_ARGUMENTS)) {
+        return NULL;
+    }
+    int64_t epoch;
+    int64_t log_id;
+    if (!to_integer(arguments[GET_EPOCH], &epoch) || !to_integer(arguments[GET_LOG_ID], &log_id)) {
+        return decline(LOOKUPS);
+    }
+    Slice token;
+    if (!slice_of(arguments[GET_TOKEN], &token)) {
+        return decline(LOOKUPS);
+    }
+
+    Location location;
+    Search search = {
+        .transaction = arguments[GET_TRANSACTION],
+        .flush_words = arguments[GET_FLUSH_WORDS],
+        .epoch = epoch,
+        .log_id = (unsigned)log_id,
+        .token = (const char *)token.data,
+        .token_size = (Py_ssize_t)token.size,
+        .start = NOT_GIVEN,
+        .end = INT64_MAX,
+        .limit = 1,
+        .includes_unpublished = true,
+        .is_backward = true,
+        .locations = &location,
+    };
+    if (!search_key(&search)) {
+        return decline(LOOKUPS);
+    }
+    PyObject *record = search.count == 0 ? Py_NewRef(Py_None) : read_record(arguments, &search);
     if (record == NULL) {
         return decline(LOOKUPS);
     }
@@ -378,7 +401,7 @@ static PyObject *read_key(PyObject *Py_UNUSED(module), PyObject *arguments)
 }
 
 PyMethodDef key_reader_functions[] = {
-    VARARGS(get_record),
+    FASTCALL(get_record),
     VARARGS(find_key),
     VARARGS(read_key),
     {0},

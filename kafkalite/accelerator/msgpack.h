@@ -136,7 +136,10 @@ static inline bool read_any_bytes(Slice *input, Slice *bytes)
 /* Do what read_any_bytes() does. The case of a short value is small enough for the compiler to put it into loops. */
 static inline Py_ALWAYS_INLINE bool read_bytes(Slice *input, Slice *bytes)
 {
-    enum { AT_SIZE = 1, AT_DATA = 2 };
+    enum {
+        AT_SIZE = 1,
+        AT_DATA = 2
+    };
 
     const uint8_t *item = input->data;
     if (input->size < AT_DATA || *item != TAG_BIN8 || item[AT_SIZE] > input->size - AT_DATA) {

@@ -179,8 +179,13 @@ def deserialized(source: Source, raw: Record[Any, Any]) -> Record[Any, Any]:
         key = source.key.deserialize(key)
         value = source.value.deserialize(value)
     except DeserializationError as error:
-        raise DeserializationError(f"topic {topic!r}, partition {partition}, offset {offset}: {error}", raw) from error
+        raise error_with_record(error, raw) from error
     return tuple.__new__(Record, (topic, partition, offset, timestamp_ms, key, value, headers))
+
+
+def error_with_record(error: DeserializationError, raw: Record[Any, Any]) -> DeserializationError:
+    """Return a serde's error as one that names the record."""
+    return DeserializationError(f"topic {raw.topic!r}, partition {raw.partition}, offset {raw.offset}: {error}", raw)
 
 
 class SplittingReader:

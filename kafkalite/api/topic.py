@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import accelerator
 from kafkalite import config as config_table
-from kafkalite.api.batches import Batches, RecordBatch, decode_records, deserialized
+from kafkalite.api.batches import Batches, RecordBatch, decode_records, error_with_record
 from kafkalite.api.display import Tail
 from kafkalite.api.following import Follower, follow_indexed_key
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
@@ -54,6 +54,7 @@ from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.config import INT64_MAX, ConfigMapping, TopicSettings
 from kafkalite.errors import (
     ConfigError,
+    DeserializationError,
     KafkaliteError,
     NotScheduledError,
     OffsetOutOfRangeError,
@@ -62,6 +63,7 @@ from kafkalite.errors import (
 )
 from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
+from kafkalite.formats.serde.spec import lossless_type
 from kafkalite.habits import AnswersHabits
 from kafkalite.local.files import local_engine
 from kafkalite.log import plural
@@ -119,6 +121,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self.value_serde = value
 
         self._try_lookup = self._backend.try_lookup
+        self._lossless_key_type = lossless_type(key)
         self._topic_source = Source(state, key, value)
         self._encoder: TopicEncoder[K, V] = TopicEncoder(
             state, key, value, current=partial(_refresh_state, self._backend), is_remote=self._backend.is_remote
@@ -726,10 +729,20 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         lookup = self._try_lookup(state, epoch, partition, raw_key)
         if lookup is None:
             return None
-        raw_record = lookup[0]
-        if raw_record is None or (self.key_serde.is_identity and self.value_serde.is_identity):
+        raw_fields = lookup[0]
+        if raw_fields is None:
             return lookup
-        return (deserialized(self._topic_source, raw_record),)
+
+        # This does what `batches.deserialized` does, without the calls whose results are known.
+        name, partition, offset, timestamp_ms, stored_key, value, headers = raw_fields
+        try:
+            if type(key) is not self._lossless_key_type or stored_key != raw_key:
+                key = self.key_serde.deserialize(stored_key)
+            if not self.value_serde.is_identity:
+                value = self.value_serde.deserialize(value)
+        except DeserializationError as error:
+            raise error_with_record(error, Record(*raw_fields)) from error
+        return (_new_tuple(Record, (name, partition, offset, timestamp_ms, key, value, headers)),)
 
     def _get(self, key: K | None, partition: int | None) -> Record[K, V] | None:
         """Do the general case of `get`, on any backend. This may block."""

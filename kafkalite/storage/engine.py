@@ -52,7 +52,6 @@ from kafkalite.errors import (
 from kafkalite.formats.records.budget import current_budget
 from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.log import Outage, rarely
-from kafkalite.model import Record
 from kafkalite.noop import do_nothing
 from kafkalite.storage import catalog, opening, space, tombstones, unsealing
 from kafkalite.storage.allocator import Allocator, Effort
@@ -833,7 +832,6 @@ class Engine:
                         token,
                         self.journal,
                         zstd_decompress_function,
-                        Record,
                         topic.name,
                         partition,
                     )

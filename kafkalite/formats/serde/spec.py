@@ -164,6 +164,17 @@ class OptionalSerde(Immutable, Generic[T]):
         return [None if data is None else next(values) for data in datas]
 
 
+def lossless_type(serde: BatchSerde[Any]) -> type | None:
+    """Return an immutable type whose values are known to deserialize exactly as they were serialized, if any."""
+    if isinstance(serde, OptionalSerde):
+        return lossless_type(serde.inner)
+    if isinstance(serde, StrSerde):
+        return str
+    if isinstance(serde, IntSerde):
+        return int
+    return bytes if serde.is_identity else None
+
+
 class CustomSerde(Immutable, Generic[T]):
     """Wraps a user's serde: adds the batch functions, checks results, and turns exceptions into kafkalite's.
 

@@ -165,7 +165,7 @@ class TypedSerde(Immutable, Generic[T]):
         """Decode and validate; raises `DeserializationError` for a null, and for values of another type."""
         if data is None:
             raise failed_read(None, self.name, "")
-        codec = self.codec()
+        codec = self._codecs[0] if self._codecs else self.codec()
         try:
             text = data
             if codec.tagged_reader is not None:

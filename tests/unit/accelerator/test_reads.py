@@ -6,6 +6,7 @@ import random
 import signal
 from collections.abc import Callable
 from functools import partial
+from http import HTTPMethod, HTTPStatus
 from itertools import permutations
 from pathlib import Path
 from typing import Any
@@ -128,6 +129,31 @@ def test_every_reader_uses_it(store: Store, topic: Any) -> None:
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (lambda: list(topic.tail()), partial(group.poll, max_records=3), partial(jobs.poll, max_records=3)):
             assert len(in_c(read, "runs")) == 3
+
+
+@pytest.mark.parametrize(("key_type", "key"), [(str, "é"), (str, HTTPMethod.GET), (int, 7), (int, HTTPStatus.OK)])
+def test_get_returns_the_key_with_the_topics_type(store: Store, key_type: Any, key: object) -> None:
+    topic = store.topic("typed", key=key_type, key_index=True)
+    topic.append(b"v", key=key)
+    topic.get(key)
+
+    record = in_c(lambda: topic.get(key))
+
+    assert record.key == key
+    assert type(record.key) is key_type
+
+
+def test_get_calls_a_failing_deserializer_once(store: Store, topic: Any) -> None:
+    serde = mock.Mock(spec=["serialize", "deserialize"])
+    serde.deserialize.side_effect = ValueError("invalid")
+    typed = store.topic("t", value=serde)
+    raw_record = topic.get(b"k")
+
+    with pytest.raises(errors.DeserializationError, match="partition 0, offset 2") as caught:
+        typed.get(b"k")
+
+    serde.deserialize.assert_called_once_with(b"c")
+    assert caught.value.record == raw_record
 
 
 @needs_maps
