@@ -83,7 +83,7 @@ def test_reads_of_a_hostile_store_are_memory_safe(sanitized: Sanitized, seed: in
 @pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")
 @pytest.mark.parametrize("calls", [50_000, pytest.param(1_000_000, marks=pytest.mark.release)])
 def test_reads_leak_nothing(seed: int, calls: int, tmp_path: Path) -> None:
-    accelerated_reads.check_leaks(tmp_path / "store", seed, calls)
+    accelerated_reads.check_leaks(tmp_path, seed, calls)
 
 
 @pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")
