@@ -145,6 +145,7 @@ class _SendTarget:
         "key_is_plain",
         "max_bytes",
         "open",
+        "partition_count",
         "partitions",
         "serialize_key",
         "serialize_value",
@@ -158,6 +159,7 @@ class _SendTarget:
         self.open = buffer.open
         self.partitions = encoder.key_partitions()
         """Maps a serialized key to its partition."""
+        self.partition_count = self.partitions.partition_count
         self.max_bytes: int = encoder.state.max_record_bytes
 
         self.serialize_key = encoder.serialize_key
@@ -169,9 +171,10 @@ class _SendTarget:
 
     def adopt_new_partitions(self) -> bool:
         """Spread keys over the topic's current partitions from now on. Return whether their number has changed."""
-        if self.partitions.partition_count == self.encoder.state.partition_count:
+        if self.partition_count == self.encoder.state.partition_count:
             return False
         self.partitions = self.encoder.key_partitions()
+        self.partition_count = self.partitions.partition_count
         return True
 
 
@@ -381,6 +384,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         while True:
             if partition is not None:
                 chosen_partition = partition
+            elif target.partition_count == 1:
+                chosen_partition = 0
             elif key is None:
                 chosen_partition = target.buffer.sticky_partition
             else:

@@ -47,6 +47,9 @@ class KeyPartitions(dict[bytes, int]):
         self.partition_count = partition_count
 
     def __missing__(self, key: bytes) -> int:
+        if self.partition_count == 1:
+            return 0
+
         partition = (murmur2(key) & POSITIVE) % self.partition_count
         if len(key) <= MAX_CACHED_KEY_SIZE:
             if len(self) >= MAX_CACHED_KEYS:

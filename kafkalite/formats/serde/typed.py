@@ -55,6 +55,8 @@ Format = Literal["json", "msgpack"]
 
 _NULL: frozenset[type] = frozenset((NoneType,))
 _NOT_JSON: frozenset[type] = frozenset((NoneType, bytes, bytearray, memoryview))
+_USUAL_CLASSES: frozenset[type] = frozenset((dict, list, str, int))
+"""Classes that need no check where the class does not matter."""
 _NO_BYTES = "JSON has no bytes: omit the type to send them as they are, or use kafkalite.MSGPACK."
 _NOT_FINITE = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]", re.DOTALL)
 """A NaN or an infinity in MessagePack: the mark of a float64, then an exponent of ones."""
@@ -135,10 +137,12 @@ class TypedSerde(Immutable, Generic[T]):
 
     def serialize(self, value: T, /) -> bytes:
         """Encode; raises `SerializationError` for another type, None, a NaN in JSON, or a failed validation."""
-        codec = self.codec()
-        if type(value) not in (codec.classes or (dict,)):
+        # This runs for each record, so a value of a usual class needs no call besides those of its codec.
+        codec = self._codecs[0] if self._codecs else self.codec()
+        is_exact = True
+        if type(value) not in (codec.classes or _USUAL_CLASSES):
             value = plain(value)
-        is_exact = self._check_class(codec, value)
+            is_exact = self._check_class(codec, value)
 
         try:
             data = codec.encode(value)
@@ -149,7 +153,8 @@ class TypedSerde(Immutable, Generic[T]):
         try:
             if self.validates:
                 codec.check_value(value, data)
-            if b"null" in data and self.format == "json":
+            # `in` is three times slower than `find`, because it first tries its operand as an integer.
+            if data.find(b"null") >= 0 and self.format == "json":
                 _refuse_nulls(codec, [value], [data])
             if self.validates and self.is_sorted:
                 codec.check_key(value, data)
@@ -372,11 +377,11 @@ def _classes(tp: Any) -> frozenset[type] | None:
 
 def _refuse_nulls(codec: Converter, values: Sequence[Any], datas: Sequence[bytes]) -> None:
     """Raise `ValueError` if a null in these JSON texts was a number, or is a whole text."""
-    import msgspec  # noqa: PLC0415  (slow to import)
+    if codec.finds_nan and _may_hold_not_finite(values):
+        import msgspec  # noqa: PLC0415  (slow to import)
 
-    may_have_nan = codec.finds_nan and _may_hold_not_finite(values)
-    if may_have_nan and _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=_float_or_text)):
-        raise ValueError(NO_NAN)
+        if _holds_not_finite(msgspec.to_builtins(list(values), enc_hook=_float_or_text)):
+            raise ValueError(NO_NAN)
     if b"null" in datas:
         raise ValueError("its JSON is null, which is reserved for Kafka's null: send None, with kafkalite.optional().")
 

@@ -71,6 +71,11 @@ def test_a_known_key_is_not_hashed_again(monkeypatch: pytest.MonkeyPatch) -> Non
     assert partitions[b"key"] == first
 
 
+def test_no_key_is_hashed_for_a_single_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(partitioner, "murmur2", None)
+    assert KeyPartitions(1)[b"key"] == 0
+
+
 def test_a_full_cache_is_emptied_and_answers_stay_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partitioner, "MAX_CACHED_KEYS", 10)
     partitions = KeyPartitions(7)
