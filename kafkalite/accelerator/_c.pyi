@@ -106,6 +106,25 @@ def get_record(
     /,
 ) -> tuple[Any, int] | None: ...
 
+# Sends
+
+# Adds a plain record to an open batch of a `BatchBuilder`, and returns its `Delivery`. The caller checks the formats.
+def add_record(builder: object, partition_count: int, value: bytes | None, key: bytes | None, /) -> Any: ...
+
+# The same under a transaction's lock, if that is free and the topic is not in `views`. It adds the record's size to
+# `batches.bytes`, unless the sum would exceed `max_bytes`.
+def add_to_transaction(
+    builder: object,
+    partition_count: int,
+    value: bytes | None,
+    key: bytes | None,
+    lock: object,
+    views: object,
+    batches: object,
+    max_bytes: int,
+    /,
+) -> Any: ...
+
 # Commits
 
 # `Committer._append_in_python`, for all of these operations. Returns None if it declines any of them.

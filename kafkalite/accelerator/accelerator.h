@@ -151,6 +151,7 @@ enum Counter {
     COMMITS,
     RECORDS,
     FLUSHES,
+    SENDS,
     COUNTERS,
 };
 
@@ -185,10 +186,14 @@ bool read_flushed(PyObject *view, Flushed *flushed);
 void merge_flushed(uint8_t *positions, Flushed flushed, uint64_t end);
 bool copy_visible_positions(Slice row, PyObject *view, uint8_t *positions);
 
+/* record.c */
+uint32_t murmur2(const uint8_t *key, size_t size);
+
 /* Each file has a table of the functions that it adds to the module. */
 #define FASTCALL(function) {#function, (PyCFunction)(void (*)(void))function, METH_FASTCALL, "See _c.pyi."}
 #define VARARGS(function) {#function, function, METH_VARARGS, "See _c.pyi."}
 
+extern PyMethodDef builder_functions[];
 extern PyMethodDef decoder_functions[];
 extern PyMethodDef flush_functions[];
 extern PyMethodDef frame_reader_functions[];

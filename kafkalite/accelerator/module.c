@@ -103,13 +103,14 @@ bool frame_chain(const uint8_t *header, const uint8_t *prefix, uint64_t digest, 
 static PyObject *counts(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(arguments))
 {
     /* clang-format off */
-    return Py_BuildValue("{s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)}",
+    return Py_BuildValue("{s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)s(KK)}",
                          "checks",   accepted[CHECKS],   declined[CHECKS],
                          "lookups",  accepted[LOOKUPS],  declined[LOOKUPS],
                          "runs",     accepted[RUNS],     declined[RUNS],
                          "payloads", accepted[PAYLOADS], declined[PAYLOADS],
                          "commits",  accepted[COMMITS],  declined[COMMITS],
                          "records",  accepted[RECORDS],  declined[RECORDS],
+                         "sends",    accepted[SENDS],    declined[SENDS],
                          "flushes",  accepted[FLUSHES],  declined[FLUSHES]);
     /* clang-format on */
 }
@@ -188,6 +189,7 @@ PyMODINIT_FUNC PyInit__c(void)
     PyMethodDef *tables[] = {
         kafka_v2_functions, operation_functions, record_functions,       flush_functions,        positions_functions,
         linux_functions,    decoder_functions,   frame_reader_functions, index_reader_functions, key_reader_functions,
+        builder_functions,
     };
     for (size_t index = 0; index < sizeof tables / sizeof *tables; index++) {
         if (PyModule_AddFunctions(module, tables[index]) < 0) {

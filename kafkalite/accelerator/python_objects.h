@@ -41,6 +41,20 @@
     /* storage/journal/segment.py */ \
     X(Segments, root) \
     X(Root, _file) \
+    /* api/writing/builder.py */ \
+    X(BatchBuilder, _sticky_partition) \
+    X(BatchBuilder, fixed) \
+    /* api/writing/delivery.py */ \
+    X(Delivery, _pending) \
+    X(Delivery, _token) \
+    X(PendingBatch, is_sealed) \
+    X(PendingBatch, owners) \
+    X(PendingBatch, rows) \
+    X(PendingBatch, size) \
+    /* api/transaction.py */ \
+    X(_Batches, bytes) \
+    X(RLock, acquire) \
+    X(RLock, release) \
     /* common/operation.py */ \
     X(Operation, appends) \
     X(Operation, decide) \
@@ -60,6 +74,7 @@
     X(TopicState, is_compacted) \
     X(TopicState, log_ids) \
     X(TopicState, max_future_ms) \
+    X(TopicState, max_record_bytes) \
     X(TopicState, name) \
     X(TopicState, settings) \
     X(settings, key_index) \
@@ -146,6 +161,27 @@ enum {
     COLUMN_VALUES = 3,
     COLUMN_HEADERS = 4,
     COLUMNS = 5,
+};
+
+/* BatchBuilder.fixed, whose class is BuilderObjects. */
+enum {
+    BUILDER_TOPIC = 0,
+    BUILDER_OPEN = 1,
+    BUILDER_FULL_BYTES = 2,
+    BUILDER_RECORD_OVERHEAD = 3,
+    BUILDER_DELIVERY_TYPE = 4,
+    BUILDER_TOKENS = 5,
+    BUILDER_CLOCK = 6,
+};
+
+/* A record's entries in PendingBatch.rows. */
+enum {
+    PENDING_VALUE = 0,
+    PENDING_KEY = 1,
+    PENDING_TIMESTAMP = 2,
+    PENDING_HEADERS = 3,
+    PENDING_TOKEN = 4,
+    PENDING_ITEMS = 5,
 };
 
 /* A header of a record. */

@@ -204,7 +204,7 @@ static void pack_record(Commit *commit, Payload *payload, const Record *record)
 /* Sealing */
 
 /* Return the 32-bit MurmurHash2 of a key, with Kafka's seed, as partitioner.murmur2 does. */
-static uint32_t murmur2(const uint8_t *key, size_t size)
+uint32_t murmur2(const uint8_t *key, size_t size)
 {
     const uint32_t seed = 0x9747B28C;
     const uint32_t multiplier = 0x5BD1E995;

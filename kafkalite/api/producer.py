@@ -30,10 +30,12 @@ from functools import partial
 from typing import Any, Final, NamedTuple, Self, TypeVar, Unpack, overload
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
+from kafkalite import accelerator
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing import bulk
+from kafkalite.api.writing.builder import BatchBuilder
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS, CommitQueue
 from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import (
@@ -119,27 +121,11 @@ class CommitHooks(NamedTuple):
     """Returns the records that have reached no batch, and whose errors the program has not received."""
 
 
-class _Buffer:
-    """The open batches of one topic. All handles of the topic share them."""
-
-    __slots__ = ("__weakref__", "encoder", "open", "scheduled", "sticky_partition", "topic")
-
-    def __init__(self, encoder: TopicEncoder[Any, Any]) -> None:
-        self.topic = encoder.state
-        self.encoder = encoder
-        self.open: dict[int, PendingBatch] = {}
-        """By partition, the open batch of records without a delay."""
-        self.scheduled: dict[int, PendingBatch] = {}
-        """By partition, the open batch of scheduled records."""
-        self.sticky_partition = encoder.next_keyless_partition()
-        """The partition for records without a key, until its batch is sealed (KIP-480)."""
-
-
 class _SendTarget:
     """What `send` needs from a topic handle, copied into one object to save attribute lookups."""
 
     __slots__ = (
-        "buffer",
+        "builder",
         "encoder",
         "has_formats",
         "key_is_plain",
@@ -152,11 +138,11 @@ class _SendTarget:
         "value_is_plain",
     )
 
-    def __init__(self, handle: Topic[Any, Any], buffer: _Buffer) -> None:
+    def __init__(self, handle: Topic[Any, Any], builder: BatchBuilder) -> None:
         encoder = handle._encoder
         self.encoder = encoder
-        self.buffer = buffer
-        self.open = buffer.open
+        self.builder = builder
+        self.open = builder.open
         self.partitions = encoder.key_partitions()
         """Maps a serialized key to its partition."""
         self.partition_count = self.partitions.partition_count
@@ -226,13 +212,13 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._transaction: kafkalite.Transaction | None = None
         self._targets: dict[object, _SendTarget] = {}
         """A cache, by the topic handle or name that was passed to `send`."""
-        self._buffers: Recent[TopicState, _Buffer] = Recent(MAX_TARGETS)
-        """The only buffer of each topic. It stays here at least while a batch or a target refers to it."""
-        self._open_batches: dict[PendingBatch, _Buffer] = {}
-        """The open batches of all buffers, oldest first. There may be far more buffers than open batches."""
+        self._builders: Recent[TopicState, BatchBuilder] = Recent(MAX_TARGETS)
+        """The only builder of each topic. It stays here at least while a batch or a target refers to it."""
+        self._open_batches: dict[PendingBatch, BatchBuilder] = {}
+        """The open batches of all builders, oldest first. There may be far more builders than open batches."""
 
         self._queue = CommitQueue(
-            self._writer, self.settings, lambda topic: self._buffers[topic].encoder, is_remote=self._backend.is_remote
+            self._writer, self.settings, lambda topic: self._builders[topic].encoder, is_remote=self._backend.is_remote
         )
         self._is_commit_scheduled = False
         self._streaming_threads: set[int] = set()
@@ -329,21 +315,26 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             target = self._target(topic)
 
         # Serialize the value and the key.
-        if value.__class__ is bytes and target.value_is_plain:
-            size = len(value) + RECORD_OVERHEAD
-        else:
+        if value.__class__ is not bytes or not target.value_is_plain:
             value = target.serialize_value(value)
-            size = RECORD_OVERHEAD if value is None else len(value) + RECORD_OVERHEAD
-        if key is not None:
-            if key.__class__ is not bytes or not target.key_is_plain:
-                key = target.serialize_key(key)
-            if key is not None:
-                size += len(key)
+        if key is not None and (key.__class__ is not bytes or not target.key_is_plain):
+            key = target.serialize_key(key)
 
         # The formats need no check while the topic has the settings that are known to accept them.
-        if target.has_formats and target.encoder.accepting_settings is not target.buffer.topic.settings:
+        if target.has_formats and target.encoder.accepting_settings is not target.builder.topic.settings:
             target.encoder.check_formats((key,), (value,), self._max_block)
-        if key is None and target.buffer.topic.is_compacted:
+
+        is_plain = partition is None and timestamp_ms is None and delay is None and deliver_at is None and not headers
+        if is_plain and not send_hooks and accelerator.is_enabled:
+            delivery: Delivery[RecordMetadata] | None
+            delivery = accelerator.c.add_record(target.builder, target.partition_count, value, key)
+            if delivery is not None:
+                return delivery
+
+        size = RECORD_OVERHEAD if value is None else len(value) + RECORD_OVERHEAD
+        if key is not None:
+            size += len(key)
+        elif target.builder.topic.is_compacted:
             target.encoder.refuse_missing_key(self._max_block)
 
         # The token identifies the record in its batch. With a delay, it is the record's schedule id.
@@ -354,7 +345,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             due_ms = due_time(delay, deliver_at, self._writer) or 0
             token = new_id(due_ms)
             if due_ms:  # A record that is already due has 0, and bypasses the schedule.
-                batches = target.buffer.scheduled
+                batches = target.builder.scheduled
                 if timestamp_ms is None:
                     timestamp_ms = due_ms
 
@@ -374,7 +365,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         if partition is not None:
             try:
                 # This lookup only checks that the partition exists.
-                target.buffer.topic.log_id(partition)
+                target.builder.topic.log_id(partition)
             except UnknownPartitionError:
                 # The partition may be a NumPy integer, or newer than the topic's state, which this check refreshes.
                 partition = plain(partition)
@@ -387,7 +378,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             elif target.partition_count == 1:
                 chosen_partition = 0
             elif key is None:
-                chosen_partition = target.buffer.sticky_partition
+                chosen_partition = target.builder.sticky_partition()
             else:
                 chosen_partition = target.partitions[key]
 
@@ -398,11 +389,11 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
                         continue
                     # That refresh may also have changed the topic's formats.
                     target.encoder.check_formats((key,), (value,), self._max_block)
-                    batch = self._open_batch(target.buffer, batches, chosen_partition)
+                    batch = self._open_batch(target.builder, batches, chosen_partition)
                 except UnknownTopicError:
                     is_scheduled = batches is not target.open
                     target = self._refresh_target(topic)
-                    batches = target.buffer.scheduled if is_scheduled else target.open
+                    batches = target.builder.scheduled if is_scheduled else target.open
                     continue
 
             # Set the flag first, because another thread may seal and encode the batch as soon as it has the row.
@@ -418,12 +409,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         batch_size = batch.size + size
         batch.size = batch_size
-        if batch_size >= self._full_batch_bytes:
-            self._seal(target.buffer, batch)
+        if batch_size >= target.builder.full_bytes:
+            self._seal(target.builder, batch)
             self._hooks.on_full()
 
         # This is `delivery_of`, inlined for speed.
-        delivery: Delivery[RecordMetadata] = Delivery()
+        delivery = Delivery()
         delivery._pending = batch
         delivery._token = token
         return delivery
@@ -447,7 +438,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _refresh_topic(self, target: _SendTarget) -> None:
         """Update the topic's state in place, within `max_block_ms`. A remote backend does so only periodically."""
-        calls.within(Deadline(self._max_block), self._backend.topics.recent, target.buffer.topic)
+        calls.within(Deadline(self._max_block), self._backend.topics.recent, target.builder.topic)
 
     @lifecycle.call
     def _target(self, topic: object) -> _SendTarget:
@@ -464,9 +455,9 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         encoder = encoder_of(handle, self._backend)
 
         with self._queue.lock:
-            buffer = self._buffers.get(encoder.state)
-            if buffer is None:
-                buffer = self._buffers.add(encoder.state, _Buffer(encoder))
+            builder = self._builders.get(encoder.state)
+            if builder is None:
+                builder = self._builders.add(encoder.state, self._new_builder(encoder))
 
             # Limit the caches: a program may create a handle, or even a topic, for each record.
             if len(self._targets) >= MAX_TARGETS:
@@ -474,9 +465,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             if len(self._topics_by_name) > MAX_TARGETS:
                 self._topics_by_name.clear()
 
-            target = _SendTarget(handle, buffer)
+            target = _SendTarget(handle, builder)
             self._targets[topic] = target
         return target
+
+    def _new_builder(self, encoder: TopicEncoder[Any, Any]) -> BatchBuilder:
+        return BatchBuilder(encoder, self._full_batch_bytes, RECORD_OVERHEAD)
 
     def _forget_topics(self) -> None:
         """Make the next send check whether the store is writable."""
@@ -511,11 +505,11 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         # no expected offset.
         self._writer.validate((timestamp_ms,), (headers or (),), False)
         target.encoder.check_size(size, self._max_block)
-        target.max_bytes = target.buffer.topic.max_record_bytes  # `check_size` may have refreshed the topic's limit.
+        target.max_bytes = target.builder.topic.max_record_bytes  # `check_size` may have refreshed the topic's limit.
         return size + RECORD_OVERHEAD
 
     @lifecycle.call
-    def _open_batch(self, buffer: _Buffer, batches: dict[int, PendingBatch], partition: int) -> PendingBatch:
+    def _open_batch(self, builder: BatchBuilder, batches: dict[int, PendingBatch], partition: int) -> PendingBatch:
         """Open a new batch for a partition in `batches`, unless another thread has just done so."""
         self._hooks.wait_for_memory()
         with self._queue.lock:
@@ -528,23 +522,23 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._hooks.on_open()
 
             expires = clock.monotonic() + self._delivery_timeout
-            batch = PendingBatch(self._queue, partial(self._deliver, buffer), buffer.topic, partition, expires)
+            batch = PendingBatch(self._queue, partial(self._deliver, builder), builder.topic, partition, expires)
             # With `acks=0`, the batch's deliveries are done at once, although it has yet to be committed.
             batch.is_done = not self._waits_for_acks
-            batch.is_scheduled = batches is buffer.scheduled
-            self._open_batches[batch] = buffer
-            self._register_send(buffer, batch)
+            batch.is_scheduled = batches is builder.scheduled
+            self._open_batches[batch] = builder
+            self._register_send(builder, batch)
 
             # This comes last, because other threads can then add records to the batch without the lock.
             batches[partition] = batch
         return batch
 
-    def _register_send(self, buffer: _Buffer, batch: PendingBatch) -> None:
+    def _register_send(self, builder: BatchBuilder, batch: PendingBatch) -> None:
         """Have the groups and the direct writes of this process wait for a new batch."""
         # If the batch fails, a group in the sender's thread raises an ignored error at once, while other groups
         # first allow time to handle it. The tasks of an event loop share a thread, so they name no sender.
         sender = None if self._is_async else threading.get_ident()
-        batch.send = BatchSend(batch, self._backend, partial(self._seal, buffer, batch), sender)
+        batch.send = BatchSend(batch, self._backend, partial(self._seal, builder, batch), sender)
         if owner := current_owner():
             batch.owners = {None: owner}
         unstored_sends.add(batch.send)
@@ -557,33 +551,28 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             return batch.was_counted(token)
 
     @lifecycle.call
-    def _seal(self, buffer: _Buffer, batch: PendingBatch) -> None:
+    def _seal(self, builder: BatchBuilder, batch: PendingBatch) -> None:
         """Close a batch for new records, and queue it."""
         with self._queue.lock:
-            self._seal_locked(buffer, batch)
+            self._seal_locked(builder, batch)
 
-    def _seal_locked(self, buffer: _Buffer, batch: PendingBatch) -> None:
+    def _seal_locked(self, builder: BatchBuilder, batch: PendingBatch) -> None:
         """Do the work of `_seal`. The caller must hold `_queue.lock`."""
         if batch.is_sealed:
             return
         try:
-            self._move_to_queue(buffer, batch)
+            self._move_to_queue(builder, batch)
         except BaseException:
             # After Ctrl-C, the batch may be neither open nor queued, and nobody would commit it. Finish the move.
             if batch.queued_size == NOT_QUEUED:
-                self._move_to_queue(buffer, batch)
+                self._move_to_queue(builder, batch)
             raise
 
-    def _move_to_queue(self, buffer: _Buffer, batch: PendingBatch) -> None:
+    def _move_to_queue(self, builder: BatchBuilder, batch: PendingBatch) -> None:
         """Seal and queue an open batch, under `_queue.lock`. This can be repeated until the batch is queued."""
-        batches = buffer.scheduled if batch.is_scheduled else buffer.open
-        if batches.get(batch.partition) is batch:
-            del batches[batch.partition]
+        builder.close_batch(batch)
         self._open_batches.pop(batch, None)
-
         batch.seal()
-        if buffer.sticky_partition == batch.partition:
-            buffer.sticky_partition = buffer.encoder.next_keyless_partition()
 
         if batch.count:
             self._queue.add([batch])
@@ -592,8 +581,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _seal_all(self) -> None:
         with self._queue.lock:
-            for batch, buffer in list(self._open_batches.items()):
-                self._seal_locked(buffer, batch)
+            for batch, builder in list(self._open_batches.items()):
+                self._seal_locked(builder, batch)
 
     @overload
     def send_many(
@@ -755,7 +744,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     ) -> list[PendingBatch]:
         """Validate one chunk of `send_many`, queue it as sealed batches, and return these."""
         encoder = target.encoder
-        buffer = target.buffer
+        builder = target.builder
         first_index, raw_values, keys, headers, timestamps_ms = chunk
         columns = encoder.complete_columns(
             raw_values, keys, headers, timestamps_ms, due_ms, first=first_index, max_block=self._max_block
@@ -763,33 +752,33 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._writer.validate(columns.timestamps_ms or (), columns.headers or (), False)
 
         expires = clock.monotonic() + self._delivery_timeout
-        deliver = partial(self._deliver, buffer)
+        deliver = partial(self._deliver, builder)
         batches: list[PendingBatch] = []
         with self._queue.lock:
             self._check_open()
-            open_batches = buffer.scheduled if due_ms else buffer.open
+            open_batches = builder.scheduled if due_ms else builder.open
             for chosen_partition, partition_columns in encoder.by_partition(columns, partition):
                 # Queue the records of earlier `send` calls first, to keep the partition's order.
                 earlier_batch = open_batches.get(chosen_partition)
                 if earlier_batch is not None:
-                    self._seal_locked(buffer, earlier_batch)
+                    self._seal_locked(builder, earlier_batch)
 
-                for batch_columns in partition_columns.split(self._full_batch_bytes):
-                    batch = PendingBatch(self._queue, deliver, buffer.topic, chosen_partition, expires)
+                for batch_columns in partition_columns.split(builder.full_bytes):
+                    batch = PendingBatch(self._queue, deliver, builder.topic, chosen_partition, expires)
                     batch.seal(batch_columns)
                     batch.is_scheduled = bool(due_ms)
                     batch.size = batch_columns.size
                     batch.is_done = not self._waits_for_acks
                     batches.append(batch)
 
-            self._queue_new_batches(buffer, batches)
+            self._queue_new_batches(builder, batches)
         return batches
 
-    def _queue_new_batches(self, buffer: _Buffer, batches: Sequence[PendingBatch]) -> None:
+    def _queue_new_batches(self, builder: BatchBuilder, batches: Sequence[PendingBatch]) -> None:
         """Queue sealed batches that were never open. The caller must hold `_queue.lock`."""
         try:
             for batch in batches:
-                self._register_send(buffer, batch)
+                self._register_send(builder, batch)
             self._queue.add(batches)
         except BaseException:
             # After Ctrl-C, a batch that was not queued never gets an outcome, and would hold back the groups forever.
@@ -912,11 +901,11 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         with self._queue.lock:
             return sum(batch.size for batch in self._open_batches)
 
-    def _deliver(self, buffer: _Buffer, batch: PendingBatch, deadline: Deadline) -> None:
+    def _deliver(self, builder: BatchBuilder, batch: PendingBatch, deadline: Deadline) -> None:
         """Commit a batch now, because a caller is waiting for it. Returns when it is done or the deadline passes."""
         if batch.queue is not self._queue:  # A forked child has a new queue.
             raise ForkedError("this delivery belongs to the parent process, which commits it: send again in the child")
-        self._seal(buffer, batch)
+        self._seal(builder, batch)
         self._queue.commit_until(lambda: batch.has_outcome, deadline)
 
     # Lingering

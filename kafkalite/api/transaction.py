@@ -28,11 +28,13 @@ from enum import Enum
 from types import TracebackType
 from typing import Any, Final, Protocol, Self, TypeVar, Unpack, overload
 
+from kafkalite import accelerator
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic, transaction_encoder_of
 from kafkalite.api.writing import write_order
+from kafkalite.api.writing.builder import BatchBuilder
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
@@ -68,6 +70,7 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.noop import never
+from kafkalite.scalars import plain
 from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -101,6 +104,11 @@ class TransactionPhase(Enum):
     UNKNOWN = "has an unknown outcome"
 
 
+# These constants save `send` from looking up a member of an enum, and from building a tuple.
+_OPEN: Final = TransactionPhase.OPEN
+_TOPIC_TYPES: Final = (Topic, str)
+
+
 class OffsetOwner(Protocol):
     """Supplies the offsets that a transaction commits: a `ConsumerGroup`, or an attempt in a worker pool."""
 
@@ -122,19 +130,24 @@ class _Batches:
         """An upper bound of the commit's size."""
         self.batch_size = batch_size
         self.forks = lifecycle.forks
-        self._open: dict[tuple[TopicState, int, bool], PendingBatch] = {}
-        """The batches that take more records, by topic, partition, and whether the records are scheduled."""
-        self._sticky_partitions: dict[TopicState, int] = {}
+        self.builders: dict[TopicState, BatchBuilder] = {}
         self._first_log_ids: dict[TopicState, Sequence[int]] = {}
         """Each topic's partitions at its first send, from which a later `get` notices that they have changed."""
+
+    def _builder(self, encoder: TopicEncoder[Any, Any]) -> BatchBuilder:
+        builder = self.builders.get(encoder.state)
+        if builder is None:
+            # The upper limit saves `send` from also counting the records.
+            full_bytes = min(self.batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD)
+            builder = BatchBuilder(encoder, full_bytes, RECORD_OVERHEAD)
+            self.builders[encoder.state] = builder
+        return builder
 
     def choose_partition(self, encoder: TopicEncoder[Any, Any], key: bytes | None) -> int:
         """Choose a record's partition: by its key, or else the sticky partition, which rotates as batches fill."""
         if key is not None:
             return encoder.partition_of(key)
-        if encoder.state not in self._sticky_partitions:
-            self._sticky_partitions[encoder.state] = encoder.next_keyless_partition()
-        return self._sticky_partitions[encoder.state]
+        return self._builder(encoder).sticky_partition()
 
     def open_batch(
         self,
@@ -148,31 +161,26 @@ class _Batches:
 
         `log_ids` are the topic's, taken before the partition was chosen.
         """
+        builder = self._builder(encoder)
         if expected_offset is not None:
             # If later records joined an earlier batch, they would count toward the expected offset.
-            self._close_batches(encoder.state, partition)
+            builder.close_partition(partition)
 
-        batch_key = (encoder.state, partition, is_scheduled)
-        batch = self._open.get(batch_key)
+        batches = builder.scheduled if is_scheduled else builder.open
+        batch = batches.get(partition)
         if batch is None:
             batch = self._new_batch(encoder, partition, log_ids, expected_offset)
-            self._open[batch_key] = batch
             batch.is_scheduled = is_scheduled
+            batches[partition] = batch
         return batch
-
-    def _close_batches(self, topic: TopicState, partition: int) -> None:
-        """Make the partition's next record begin a new batch."""
-        for is_scheduled in (False, True):
-            self._open.pop((topic, partition, is_scheduled), None)
 
     def record_added(self, batch: PendingBatch, size: int) -> None:
         """Count a record that was added to a batch; a full batch takes no more."""
         batch.size += size
         self.bytes += size
-        # `rows` is a flat list, with `ROW` entries for each record.
-        if batch.size >= self.batch_size or len(batch.rows) >= MAX_BATCH_RECORDS * ROW:
-            del self._open[batch.topic, batch.partition, batch.is_scheduled]
-            self._sticky_partitions.pop(batch.topic, None)
+        builder = self.builders[batch.topic]
+        if batch.size >= builder.full_bytes:
+            builder.close_batch(batch)
 
     def add_columns(
         self,
@@ -186,7 +194,8 @@ class _Batches:
         """Add each partition's columns as new batches, after its existing ones. Return the new batches."""
         batches: list[PendingBatch] = []
         for partition, columns in parts:
-            self._close_batches(encoder.state, partition)
+            if builder := self.builders.get(encoder.state):
+                builder.close_partition(partition)
             for batch_columns in columns.split(self.batch_size):
                 batch = self._new_batch(encoder, partition, log_ids, expected_offset)
                 batch.is_scheduled = bool(due_ms)
@@ -230,8 +239,7 @@ class _Batches:
 
     def appends(self, codec: int) -> list[Append]:
         """Seal all batches and return their appends. A repeated call includes what was sent since."""
-        self._open.clear()
-        self._sticky_partitions.clear()
+        self.builders.clear()
 
         for batch, encoder, expected_offset in self.all:
             if not batch.is_sealed:
@@ -259,8 +267,9 @@ class _Batches:
 
     def complete(self, commit: Commit | None, error: BaseException | None) -> None:
         """Complete all deliveries with their offsets in the commit, or with an error."""
-        # Each batch refers to this object. Emptying the list leaves no cycle for the garbage collector.
+        # Each batch refers to this object. Dropping them leaves no cycle for the garbage collector.
         batches, self.all = self.all, []
+        self.builders.clear()
 
         append_index = 0
         for batch, _, _ in batches:
@@ -275,7 +284,7 @@ class _Batches:
                 append_index += 1
 
 
-@lifecycle.guarded()
+@lifecycle.guarded(exempt=("send",))
 class Transaction(metaclass=AnswersHabits):
     """Records and consumer offsets that are committed atomically.
 
@@ -527,7 +536,7 @@ class Transaction(metaclass=AnswersHabits):
     def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
     ) -> Delivery[RecordMetadata]: ...
-    def send(  # noqa: C901  (the hot path is inlined)
+    def send(
         self,
         topic: Any,
         value: Any,
@@ -574,17 +583,74 @@ class Transaction(metaclass=AnswersHabits):
             UnknownPartitionError: The partition does not exist.
             UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
-        # This method runs for each record, so it is not split into helpers. All checks precede adding the record.
+        # This method is too hot for `lifecycle.call`. It changes the transaction only in C, or in guarded methods.
+        if not lifecycle.same_process[0] or lifecycle.main.call is not None:
+            lifecycle.refuse_handler()
+        batches = self._batches
+        encoder = self._encoders.get(topic) if isinstance(topic, _TOPIC_TYPES) else None
+        if encoder is None or self._phase is not _OPEN or batches.forks != lifecycle.forks:
+            encoder = self._guarded_encoder(topic)
+
+        raw_value = encoder.serialize_value(value)
+        raw_key = None if key is None else encoder.serialize_key(key)
+
+        is_plain = partition is None and timestamp_ms is None and delay is None and deliver_at is None and not headers
+        is_conditional = expected_end_offset is not None or expected_key_offset is not None
+        if is_plain and not is_conditional and not send_hooks and accelerator.is_enabled:
+            state = encoder.state
+            builder = batches.builders.get(state)
+            if builder is not None and encoder.accepting_settings is state.settings:
+                max_bytes = self._max_bytes - MAX_OVERHEAD
+                delivery: Delivery[RecordMetadata] | None = accelerator.c.add_to_transaction(
+                    builder, len(state.log_ids), raw_value, raw_key, self._lock, self._views, batches, max_bytes
+                )
+                if delivery is not None:
+                    return delivery
+
+        return self._add(
+            encoder,
+            raw_value,
+            raw_key,
+            partition,
+            timestamp_ms,
+            headers,
+            expected_end_offset,
+            expected_key_offset,
+            delay,
+            deliver_at,
+        )
+
+    @lifecycle.call
+    def _guarded_encoder(self, topic: Any) -> TopicEncoder[Any, Any]:
         self._batches.refuse_forked()
         with self._lock:
-            encoder = self._encoder(topic)
+            return self._encoder(topic)
+
+    @lifecycle.call
+    def _add(  # noqa: C901  (the hot path is inlined)
+        self,
+        encoder: TopicEncoder[Any, Any],
+        raw_value: Raw,
+        raw_key: Raw,
+        partition: int | None,
+        timestamp_ms: int | None,
+        headers: Headers,
+        expected_end_offset: int | None,
+        expected_key_offset: int | None,
+        delay: float | timedelta | None,
+        deliver_at: datetime | None,
+    ) -> Delivery[RecordMetadata]:
+        """Do the rest of `send` for a serialized record. All checks precede adding it."""
+        with self._lock:
+            self._check_open()
             state = encoder.state
             log_ids = state.log_ids
+            if partition is not None:
+                partition = plain(partition)
             if expected_end_offset is not None:
+                expected_end_offset = plain(expected_end_offset)
                 encoder.check_expected(expected_end_offset, partition)
 
-            raw_value = encoder.serialize_value(value)
-            raw_key = None if key is None else encoder.serialize_key(key)
             if encoder.accepting_settings is not state.settings:
                 # The topic's current settings are not yet known to accept this handle's formats.
                 encoder.check_formats((raw_key,), (raw_value,), self._max_block)
@@ -620,7 +686,7 @@ class Transaction(metaclass=AnswersHabits):
             else:
                 encoder.check_partition(partition, self._max_block)
             if expected_key_offset is not None:
-                self._expect_key(encoder, partition, (key,), expected_key_offset)
+                self._expect_key(encoder, partition, raw_key, plain(expected_key_offset))
 
             batch = self._batches.open_batch(encoder, partition, log_ids, expected_end_offset, bool(due_ms))
             # The token lets the delivery find its record in the batch. A scheduled record uses its schedule id.
@@ -710,9 +776,6 @@ class Transaction(metaclass=AnswersHabits):
             if partition is not None:
                 encoder.check_partition(partition, self._max_block)
 
-            if expected_key_offset is not None and keys is not None:
-                # The keys are read twice: for the columns, and for the expectation.
-                keys = list(keys)
             due_ms = due_time(delay, deliver_at, self._writer)
             columns = encoder.columns(
                 values, keys, headers, timestamps_ms, due_ms, validate=validate, max_block=self._max_block
@@ -739,7 +802,9 @@ class Transaction(metaclass=AnswersHabits):
             elif expected_key_offset is not None:
                 # All records must have the same key, and therefore the same partition.
                 key_partition, _ = parts[0]
-                self._expect_key(encoder, key_partition, keys, expected_key_offset)
+                raw_keys = set(columns.keys or ())
+                raw_key = raw_keys.pop() if len(raw_keys) == 1 else None
+                self._expect_key(encoder, key_partition, raw_key, expected_key_offset)
 
             batches = self._batches.add_columns(encoder, parts, log_ids, expected_end_offset, size, due_ms)
             if encoder.state in self._views and not due_ms:
@@ -749,11 +814,8 @@ class Transaction(metaclass=AnswersHabits):
             pending.add_chunk(batches)
             return delivery_of(pending)
 
-    def _expect_key(
-        self, encoder: TopicEncoder[Any, Any], partition: int, keys: Iterable[Any] | None, offset: int
-    ) -> None:
+    def _expect_key(self, encoder: TopicEncoder[Any, Any], partition: int, raw_key: Raw, offset: int) -> None:
         """Add the precondition for `expected_key_offset`, unless that refers to a record of this transaction."""
-        raw_key = encoder.single_raw_key(keys)
         view = self._views.get(encoder.state)
         if view is not None and view.is_latest_sent(partition, raw_key, offset):
             # The lookup that has returned this record has made the stored key a precondition already.
@@ -872,7 +934,7 @@ class Transaction(metaclass=AnswersHabits):
         """Check that the transaction is open, and return the encoder for a topic or its name."""
         self._check_open()
         # An argument of another type may not be hashable. `transaction_encoder_of` raises the error for it.
-        if isinstance(topic, (Topic, str)):
+        if isinstance(topic, _TOPIC_TYPES):
             encoder = self._encoders.get(topic)
             if encoder is not None:
                 return encoder

@@ -349,7 +349,7 @@ class PendingBatch:
         values = rows[_VALUE:end:ROW]
         timestamps_ms = rows[_TIMESTAMP:end:ROW]
         keys = rows[_KEY:end:ROW]
-        has_keys = keys.count(None) < len(keys)
+        has_keys = any(keys) or keys.count(None) < len(keys)
         headers = None
         if self.has_headers:
             headers = [pairs or NO_HEADERS for pairs in rows[_HEADERS:end:ROW]]

@@ -15,6 +15,8 @@ import pytest
 from kafkalite import Record, RecordMetadata, Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.backend import Fetched
+from kafkalite.api.writing import delivery
+from kafkalite.api.writing.builder import BatchBuilder, BuilderObjects
 from kafkalite.common.operation import NO_RECORD, Append, Expectation, Operation, Prepared
 from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.native import Columns
@@ -287,6 +289,13 @@ def test_every_tuple_index_matches_python(store: Store, topic: Topic[Any, Any]) 
         **indexes_of("FIXED", engine.committer.fixed._fields),
         **indexes_of("COLUMN", Columns._fields),
         **indexes_of("VIEW", ["words", *reader_table.Layout._fields]),
+        **indexes_of("BUILDER", BuilderObjects._fields),
+        "PENDING_VALUE": delivery._VALUE,
+        "PENDING_KEY": delivery._KEY,
+        "PENDING_TIMESTAMP": delivery._TIMESTAMP,
+        "PENDING_HEADERS": delivery._HEADERS,
+        "PENDING_TOKEN": delivery._TOKEN,
+        "PENDING_ITEMS": delivery.ROW,
         **lock_indexes(store),
         **record_indexes(store, topic),
         **journal_indexes(store),
@@ -343,6 +352,11 @@ def test_every_attribute_exists_on_its_owner(store: Store, topic: Topic[Any, Any
         "Segments": dir(segments),
         "Root": dir(segments.root),
         "OpenFile": dir(segments.root.file()),
+        "BatchBuilder": dir(BatchBuilder),
+        "Delivery": dir(delivery.Delivery),
+        "PendingBatch": dir(delivery.PendingBatch),
+        "_Batches": dir(store.transaction()._batches),
+        "RLock": dir(store.transaction()._lock),
         "Operation": dir(Operation()),
         "Prepared": dir(Prepared),
         "TopicEncoder": dir(topic._encoder),
