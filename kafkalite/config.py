@@ -23,6 +23,8 @@ RecordedFormat = Literal["bytes", "str", "int", "uuid", "json", "msgpack"]
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
+SMALL_BATCH_BYTES: Final = 64 * KIB
+"""The `batch_size` where larger batches save no flushes: on a connection, and with very many partitions."""
 INT32_MAX: Final = 2**31 - 1
 MAX_DELAY_MS: Final = 365 * 24 * 3_600_000
 INT64_MAX: Final = 2**63 - 1
@@ -322,8 +324,10 @@ _ROWS: Final = (
             is_list=True, is_public=True, is_extension=True),
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
-    Setting("producer", "batch_size", int, 64 * KIB, (0, GIB // 2),
-            "Size at which a batch is full and is committed immediately."),
+    Setting("producer", "batch_size", int, 256 * KIB, (0, GIB // 2),
+            "Size at which a batch is full and is committed immediately. The default over `kafka://` is 65536. It is "
+            "reduced, but not below that, if a batch for each of a topic's partitions would exceed half of "
+            "buffer_memory."),
     Setting("producer", "buffer_memory", int, 32 * MIB, (1, 1024 * GIB),
             "Total size of uncommitted records at which send() blocks, for up to max_block_ms."),
     Setting("producer", "max_block_ms", int, 60_000, (0, INT64_MAX),
@@ -678,6 +682,13 @@ def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None)
             raise ConfigError(f"{spelling!r} is given twice: remove one")
         changes[row.name] = None if value is None else row.check(value)
     return changes
+
+
+def producer_defaults(*, is_remote: bool) -> dict[str, Any]:
+    """Return a producer's defaults. Apache Kafka applies `max_message_bytes` to a batch, so remote ones are smaller."""
+    if is_remote:
+        return defaults("producer") | {"batch_size": SMALL_BATCH_BYTES}
+    return defaults("producer")
 
 
 def resolved(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:

@@ -324,7 +324,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         """
         self._checked_sync()._handle.check_writable()
         explicit_settings = settings_table.given("producer", settings, config)
-        producer_settings = sync.producer_settings({"linger_ms": 0.0} | explicit_settings, None)
+        producer_settings = sync.producer_settings(self._context.backend, {"linger_ms": 0.0} | explicit_settings, None)
 
         producer = Producer(self._context, producer_settings)
         self._children.add(producer)

@@ -57,6 +57,7 @@ from kafkalite.common.scheduled import new_id
 from kafkalite.common.send_owners import current_owner
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.config import SMALL_BATCH_BYTES
 from kafkalite.errors import (
     ClosedError,
     DeliveryError,
@@ -200,6 +201,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._batch_size: int = settings["batch_size"]
         self._full_batch_bytes = max(1, min(self._batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD))
         """The size at which a batch is sealed. Its upper limit saves `send` from also counting the records."""
+        self._max_full_bytes = 0
+        """The largest `full_bytes` of any builder so far."""
 
         self._topics_by_name: dict[str, Topic[bytes, Raw]] = {}
         self._closed = False
@@ -470,7 +473,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         return target
 
     def _new_builder(self, encoder: TopicEncoder[Any, Any]) -> BatchBuilder:
-        return BatchBuilder(encoder, self._full_batch_bytes, RECORD_OVERHEAD)
+        """Create a topic's builder. The caller must hold `_queue.lock`."""
+        # `buffer_memory` is checked only when a batch opens or fills, so the open batches need room to grow.
+        bytes_per_partition = self.settings["buffer_memory"] // 2 // encoder.state.partition_count
+        full_bytes = min(self._full_batch_bytes, max(bytes_per_partition, SMALL_BATCH_BYTES))
+        self._max_full_bytes = max(self._max_full_bytes, full_bytes)
+        return BatchBuilder(encoder, full_bytes, RECORD_OVERHEAD)
 
     def _forget_topics(self) -> None:
         """Make the next send check whether the store is writable."""
@@ -878,7 +886,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         """Return whether the queued and the open batches together fit in `buffer_memory`."""
         available_bytes: int = self.settings["buffer_memory"] - self._queue.bytes
         # Usually there is room even if all open batches are full, which saves adding up their sizes under the lock.
-        max_open_bytes = len(self._open_batches) * self._full_batch_bytes
+        max_open_bytes = len(self._open_batches) * self._max_full_bytes
         return available_bytes >= max_open_bytes or available_bytes >= self._open_bytes()
 
     def _wait_for_memory(self) -> None:

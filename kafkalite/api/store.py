@@ -353,7 +353,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             ConfigError: A setting is unknown or invalid.
         """
         self._handle.check_writable()
-        producer = Producer(self._handle, self._own_topic, producer_settings(settings, config))
+        producer = Producer(self._handle, self._own_topic, producer_settings(self._backend, settings, config))
         producer._claim()
         return producer
 
@@ -770,9 +770,10 @@ def _as_passed(name: str, value: Any) -> Any:
     return value
 
 
-def producer_settings(settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
+def producer_settings(backend: Backend, settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
     """Validate a producer's settings, and add the defaults."""
-    all_settings = config_table.resolved("producer", settings, dotted)
+    defaults = config_table.producer_defaults(is_remote=backend.is_remote)
+    all_settings = defaults | config_table.given("producer", settings, dotted)
     transactional_id = all_settings["transactional_id"]
     if transactional_id is not None:
         from kafkalite.formats.codec.internal_records import check_transactional_id
