@@ -38,10 +38,6 @@ MEMORY_POLL_SECONDS: Final = 0.1
 """How often the backlog's thread checks for memory, even if nothing woke it."""
 
 
-class BufferFull(Exception):  # noqa: N818  (a signal, not an error)
-    """Raised where the blocking producer would wait because `buffer_memory` is full, so that the loop never does."""
-
-
 class ProducerFailure(SendFailure):
     """The first error of a producer's call, and all of its failed records."""
 
@@ -292,7 +288,7 @@ class Backlog:
                 self._wait_for_memory(part.deadline)
             try:
                 return part.add()
-            except BufferFull:
+            except sync.BufferFull:
                 continue  # The loop has added a record at the moment when another thread queued this one.
 
     def _wait_for_memory(self, deadline: Deadline) -> None:

@@ -24,7 +24,7 @@ from itertools import chain
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 from kafkalite import interrupts
-from kafkalite.aio.backlog import Backlog, BufferFull, Call, Stream
+from kafkalite.aio.backlog import Backlog, Call, Stream
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.serializing import chunk_reader, raw_handle, serialize_record
@@ -37,6 +37,7 @@ from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import Delivery, Failure, PendingBatch
 from kafkalite.common import calls
+from kafkalite.common.encoder import header_tuple
 from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
 from kafkalite.habits import AnswersHabits
@@ -120,7 +121,7 @@ class _CommitScheduler:
     def _check_memory(self) -> None:
         """Raise `BufferFull` in place of the blocking producer's wait for room in `buffer_memory`."""
         if not self.producer._has_memory():
-            raise BufferFull
+            raise sync.BufferFull
 
     def _drain_backlog(self, deadline: Deadline) -> None:
         self.backlog.drain(deadline)
@@ -324,11 +325,15 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                         deliver_at=deliver_at,
                     )
                     return OptionalWait(self._wait_for_record, delivery)
-                except BufferFull:
-                    pass
-
-            self._refuse_in_transaction("send")
-            record = serialize_record(handle, {"value": value, "key": key, "headers": headers})
+                except sync.BufferFull as full:
+                    record: dict[str, Any] = {
+                        "value": full.raw_value,
+                        "key": full.raw_key,
+                        "headers": header_tuple(headers),
+                    }
+            else:
+                self._refuse_in_transaction("send")
+                record = serialize_record(handle, {"value": value, "key": key, "headers": headers})
         except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
             interrupts.reraise()
             return self._refuse(error, topic, key, value)

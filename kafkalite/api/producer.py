@@ -107,6 +107,14 @@ _main_thread = lifecycle.main
 _same_process = lifecycle.same_process
 
 
+class BufferFull(Exception):  # noqa: N818  (a signal, not an error)
+    """Raised by asyncio's `wait_for_memory` if `buffer_memory` is full, because an event loop must not wait."""
+
+    raw_key: Raw
+    raw_value: Raw
+    """`send` attaches its serialized record, so that the next attempt does not run the user's serdes again."""
+
+
 class CommitHooks(NamedTuple):
     """The functions that decide when a producer commits. The default ones may block a sender; asyncio's never do."""
 
@@ -393,6 +401,10 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
                     # That refresh may also have changed the topic's formats.
                     target.encoder.check_formats((key,), (value,), self._max_block)
                     batch = self._open_batch(target.builder, batches, chosen_partition)
+                except BufferFull as full:
+                    full.raw_key = key
+                    full.raw_value = value
+                    raise
                 except UnknownTopicError:
                     is_scheduled = batches is not target.open
                     target = self._refresh_target(topic)
