@@ -172,7 +172,10 @@ class OptionalWait(Coroutine[Any, Any, T]):
         return self._coroutine
 
     def send(self, value: object, /) -> Any:
-        return self._created().send(value)
+        # This is `_created`, inlined for speed.
+        if self._coroutine is None:
+            self._coroutine = self._wait(self._argument)
+        return self._coroutine.send(value)
 
     def throw(self, *thrown: Any) -> Any:
         if self._coroutine is None:

@@ -416,7 +416,8 @@ class PendingBatch:
             # In such a topic, the time of the append has replaced the sender's timestamp.
             timestamp_ms = self.append.batch.max_timestamp
 
-        metadata = RecordMetadata(self.topic.name, self.partition, offset, timestamp_ms)
+        # `tuple.__new__` saves the cost of the constructor.
+        metadata = tuple.__new__(RecordMetadata, (self.topic.name, self.partition, offset, timestamp_ms))
         if isinstance(token, bytes):
             # The token is a schedule id. `RecordMetadata` has it as an ordinary attribute, outside its tuple.
             metadata.schedule_id = token.hex()
