@@ -221,7 +221,9 @@ class Workload:
             return repr(error)
 
 
-def trace(path: Path, seed: int, count: int, durability: Any, *, with_c: bool) -> list[object]:
+def trace(
+    path: Path, seed: int, count: int, durability: Any, *, with_c: bool, workload_type: type[Workload] = Workload
+) -> list[object]:
     """Run `count` operations on a new store, and return everything that must not depend on the C module.
 
     That is each result with the journal's positions, whose chained checksum covers all its bytes; a hash of the
@@ -237,7 +239,7 @@ def trace(path: Path, seed: int, count: int, durability: Any, *, with_c: bool) -
         patch.setattr(disk, "random_bytes", random.Random(seed).randbytes)
 
         store = stack.enter_context(kafkalite.connect(path, durability=durability))
-        workload = Workload(store, seed)
+        workload = workload_type(store, seed)
         engine = engine_of(store)
         hash_interval = count // INDEX_HASHES_PER_TRACE
 

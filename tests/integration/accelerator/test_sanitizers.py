@@ -61,6 +61,12 @@ def test_commits_are_memory_safe(sanitized: Sanitized, tmp_path: Path, seed: int
     )
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("count", [300, pytest.param(3000, marks=pytest.mark.release)])
+def test_sends_are_memory_safe(sanitized: Sanitized, path: Path, seed: int, count: int) -> None:
+    sanitized(f"from tests.kit.random_sends import *; compare(Path({str(path)!r}), {seed}, {count})")
+
+
 @pytest.mark.parametrize("cases", [3000, pytest.param(50_000, marks=pytest.mark.release)])
 def test_the_check_of_kafka_batches_is_memory_safe(sanitized: Sanitized, seed: int, cases: int) -> None:
     valid = sanitized(f"from tests.unit.formats.records.v2_scan_kit import *; print(compare({seed}, {cases}))")

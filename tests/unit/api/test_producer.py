@@ -66,7 +66,7 @@ def test_a_producer_has_kafkas_defaults(store: Store) -> None:
     with store.producer() as producer:
         assert producer.settings == config.defaults("producer")
         assert producer.settings["linger_ms"] == 5.0
-        assert producer.settings["batch_size"] == 65536
+        assert producer.settings["batch_size"] == 262144
         assert producer.settings["acks"] == "all"
         assert producer.settings["enable_idempotence"] is True
 

@@ -1,0 +1,74 @@
+"""What producers and transactions have in common when they add records to batches."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from kafkalite import Store, aio
+from kafkalite.config import KIB, MIB
+
+pytestmark = pytest.mark.store("file")
+
+TEXTS = [f"{number:050}" for number in range(20)]
+
+
+class RecordingSerde:
+    def __init__(self) -> None:
+        self.serialized: list[str] = []
+
+    def serialize(self, value: str, /) -> bytes:
+        self.serialized.append(value)
+        return value.encode()
+
+    def deserialize(self, data: bytes | None, /) -> str:
+        return (data or b"").decode()
+
+
+def test_a_producer_serializes_each_record_once(store: Store) -> None:
+    serde = RecordingSerde()
+    topic = store.topic("t", value=serde)
+
+    with store.producer(batch_size=200) as producer:
+        for text in TEXTS:
+            producer.send(topic, text)
+
+    assert serde.serialized == TEXTS
+
+
+@pytest.mark.parametrize("expected_key_offset", [None, -1])
+def test_a_transaction_serializes_each_key_once(store: Store, expected_key_offset: int | None) -> None:
+    serde = RecordingSerde()
+    topic = store.topic("t", key=serde, key_index=True)
+
+    with store.producer(batch_size=200) as producer, producer.transaction() as tx:
+        for text in TEXTS:
+            tx.send(topic, b"", key=text, expected_key_offset=expected_key_offset)
+        tx.send_many(topic, [b""], keys=["last"], expected_key_offset=expected_key_offset)
+
+    assert serde.serialized == [*TEXTS, "last"]
+
+
+@pytest.mark.real_time
+def test_an_asyncio_send_that_waits_for_memory_is_serialized_once(path: Path) -> None:
+    serde = RecordingSerde()
+
+    async def send_all() -> None:
+        async with aio.connect(path) as store, store.producer(buffer_memory=10) as producer:
+            topic = await store.topic("t", value=serde, partitions=len(TEXTS))
+            await asyncio.gather(*(producer.send(topic, text, partition=int(text)) for text in TEXTS))
+
+    asyncio.run(send_all())
+
+    assert serde.serialized == TEXTS
+
+
+def test_the_open_batches_of_many_partitions_fit_in_buffer_memory(store: Store) -> None:
+    topic = store.topic("t", partitions=8)
+    value = bytes(10 * KIB)
+
+    with store.producer(buffer_memory=MIB) as producer:
+        deliveries = [producer.send(topic, value, partition=number % 8) for number in range(160)]
+        pending_bytes = sum(len(value) for delivery in deliveries if not delivery.done())
+
+    assert pending_bytes <= MIB
