@@ -111,18 +111,9 @@ def get_record(
 # Adds a plain record to an open batch of a `BatchBuilder`, and returns its `Delivery`. The caller checks the formats.
 def add_record(builder: object, partition_count: int, value: bytes | None, key: bytes | None, /) -> Any: ...
 
-# The same under a transaction's lock, if that is free and the topic is not in `views`. It adds the record's size to
-# `batches.bytes`, unless the sum would exceed `max_bytes`.
+# The same for a transaction, unless the topic is in `views`. It also adds the record's size to `batches.bytes`.
 def add_to_transaction(
-    builder: object,
-    partition_count: int,
-    value: bytes | None,
-    key: bytes | None,
-    lock: object,
-    views: object,
-    batches: object,
-    max_bytes: int,
-    /,
+    builder: object, partition_count: int, value: bytes | None, key: bytes | None, views: object, batches: object, /
 ) -> Any: ...
 
 # Commits

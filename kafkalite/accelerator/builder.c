@@ -12,10 +12,8 @@ enum {
     ARGUMENT_KEY,
     RECORD_ARGUMENTS,
 
-    ARGUMENT_LOCK = RECORD_ARGUMENTS,
-    ARGUMENT_VIEWS,
+    ARGUMENT_VIEWS = RECORD_ARGUMENTS,
     ARGUMENT_BATCHES,
-    ARGUMENT_MAX_BYTES,
     TRANSACTION_ARGUMENTS,
 };
 
@@ -28,8 +26,9 @@ typedef struct {
     int64_t partition_count;
     int64_t size; /* what the record adds to its batch */
 
-    PyObject *transaction_batches; /* NULL for a producer */
-    int64_t max_transaction_bytes;
+    /* These are NULL for a producer. */
+    PyObject *transaction_views;
+    PyObject *transaction_batches;
 } Send;
 
 static PyObject *builder_object(const Send *send, int index)
@@ -159,7 +158,27 @@ static PyObject *new_delivery(const Send *send, PyObject *batch, PyObject *token
     return delivery;
 }
 
-/* Count the record's size. Declines if the batch is sealed or would be full, or if a transaction may lack room. */
+/* Count the record's size in its transaction. Declines beyond `max_unlocked_bytes`, and if the transaction has a view
+ * of the topic, which would need the record too. */
+static bool reserve_in_transaction(const Send *send)
+{
+    if (PySequence_Contains(send->transaction_views, builder_object(send, BUILDER_TOPIC)) != 0) {
+        return false;
+    }
+
+    PyObject *batches = send->transaction_batches;
+    int64_t max_bytes;
+    if (!read_size(batches, NAME(_Batches, max_unlocked_bytes), &max_bytes)) {
+        return false;
+    }
+    int64_t total_bytes;
+    if (!read_size(batches, NAME(_Batches, bytes), &total_bytes) || total_bytes + send->size > max_bytes) {
+        return false;
+    }
+    return write_size(batches, NAME(_Batches, bytes), total_bytes + send->size);
+}
+
+/* Count the record's size. Declines if the batch is sealed or would be full, or if its transaction declines. */
 static bool reserve_room(const Send *send, PyObject *batch)
 {
     if (!attribute_is(batch, NAME(PendingBatch, is_sealed), Py_False)) {
@@ -174,18 +193,8 @@ static bool reserve_room(const Send *send, PyObject *batch)
         return false;
     }
 
-    if (send->transaction_batches != NULL) {
-        int64_t total_bytes;
-        if (!read_size(send->transaction_batches, NAME(_Batches, bytes), &total_bytes)) {
-            return false;
-        }
-        total_bytes += send->size;
-        if (total_bytes > send->max_transaction_bytes) {
-            return false;
-        }
-        if (!write_size(send->transaction_batches, NAME(_Batches, bytes), total_bytes)) {
-            return false;
-        }
+    if (send->transaction_batches != NULL && !reserve_in_transaction(send)) {
+        return false;
     }
     return write_size(batch, NAME(PendingBatch, size), batch_bytes + send->size);
 }
@@ -282,29 +291,8 @@ static PyObject *add_to_transaction(PyObject *Py_UNUSED(module), PyObject *const
         return decline(SENDS);
     }
     send.transaction_batches = arguments[ARGUMENT_BATCHES];
-    if (!to_integer(arguments[ARGUMENT_MAX_BYTES], &send.max_transaction_bytes)) {
-        return decline(SENDS);
-    }
-
-    PyObject *lock = arguments[ARGUMENT_LOCK];
-    PyObject *result = CALL_METHOD(lock, NAME(RLock, acquire), Py_False);
-    bool is_locked = result == Py_True;
-    Py_XDECREF(result);
-    if (!is_locked) {
-        return decline(SENDS);
-    }
-
-    /* If the transaction has a view of the topic, Python must add the record to that too. */
-    PyObject *delivery = NULL;
-    if (PySequence_Contains(arguments[ARGUMENT_VIEWS], builder_object(&send, BUILDER_TOPIC)) == 0) {
-        delivery = add_to_open_batch(&send);
-    }
-
-    call_finally(lock, NAME(RLock, release), NULL);
-    if (PyErr_Occurred()) {
-        Py_CLEAR(delivery);
-    }
-    return finish_send(delivery);
+    send.transaction_views = arguments[ARGUMENT_VIEWS];
+    return finish_send(add_to_open_batch(&send));
 }
 
 PyMethodDef builder_functions[] = {

@@ -53,8 +53,7 @@
     X(PendingBatch, size) \
     /* api/transaction.py */ \
     X(_Batches, bytes) \
-    X(RLock, acquire) \
-    X(RLock, release) \
+    X(_Batches, max_unlocked_bytes) \
     /* common/operation.py */ \
     X(Operation, appends) \
     X(Operation, decide) \

@@ -104,9 +104,8 @@ class TransactionPhase(Enum):
     UNKNOWN = "has an unknown outcome"
 
 
-# These constants save `send` from looking up a member of an enum, and from building a tuple.
 _OPEN: Final = TransactionPhase.OPEN
-_TOPIC_TYPES: Final = (Topic, str)
+"""This alias saves `send` from looking up a member of an enum."""
 
 
 class OffsetOwner(Protocol):
@@ -128,6 +127,11 @@ class _Batches:
         """Each batch, with its topic's encoder, and the offset that its first record is expected to get, if any."""
         self.bytes = 0
         """An upper bound of the commit's size."""
+        self.max_unlocked_bytes = 0
+        """Up to this value of `bytes`, the accelerator adds records to open batches without the transaction's lock.
+
+        The lock's holder sets it to 0 before it relies on the batches' size or contents. The next `send` restores it.
+        """
         self.batch_size = batch_size
         self.forks = lifecycle.forks
         self.builders: dict[TopicState, BatchBuilder] = {}
@@ -234,11 +238,13 @@ class _Batches:
 
     def view(self, backend: Backend, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
+        self.max_unlocked_bytes = 0
         batches = [batch for batch, _, _ in self.all if batch.topic is topic and not batch.is_scheduled]
         return TopicView(backend, topic, self._first_log_ids.get(topic, topic.log_ids), batches)
 
     def appends(self, codec: int) -> list[Append]:
         """Seal all batches and return their appends. A repeated call includes what was sent since."""
+        self.max_unlocked_bytes = 0
         self.builders.clear()
 
         for batch, encoder, expected_offset in self.all:
@@ -587,7 +593,10 @@ class Transaction(metaclass=AnswersHabits):
         if not lifecycle.same_process[0] or lifecycle.main.call is not None:
             lifecycle.refuse_handler()
         batches = self._batches
-        encoder = self._encoders.get(topic) if isinstance(topic, _TOPIC_TYPES) else None
+        try:
+            encoder = self._encoders.get(topic)
+        except TypeError:
+            encoder = None  # The lookup below explains that an unhashable object is not a topic.
         if encoder is None or self._phase is not _OPEN or batches.forks != lifecycle.forks:
             encoder = self._guarded_encoder(topic)
 
@@ -600,9 +609,8 @@ class Transaction(metaclass=AnswersHabits):
             state = encoder.state
             builder = batches.builders.get(state)
             if builder is not None and encoder.accepting_settings is state.settings:
-                max_bytes = self._max_bytes - MAX_OVERHEAD
                 delivery: Delivery[RecordMetadata] | None = accelerator.c.add_to_transaction(
-                    builder, len(state.log_ids), raw_value, raw_key, self._lock, self._views, batches, max_bytes
+                    builder, len(state.log_ids), raw_value, raw_key, self._views, batches
                 )
                 if delivery is not None:
                     return delivery
@@ -698,6 +706,7 @@ class Transaction(metaclass=AnswersHabits):
             if state in self._views and not due_ms:
                 # A later `get` of this transaction must see the record.
                 self._views[state].write(partition, raw_key, (raw_value, timestamp_ms, header_pairs))
+            self._batches.max_unlocked_bytes = self._max_bytes - MAX_OVERHEAD
         return delivery_of(batch, token)
 
     @overload
@@ -934,7 +943,7 @@ class Transaction(metaclass=AnswersHabits):
         """Check that the transaction is open, and return the encoder for a topic or its name."""
         self._check_open()
         # An argument of another type may not be hashable. `transaction_encoder_of` raises the error for it.
-        if isinstance(topic, _TOPIC_TYPES):
+        if isinstance(topic, (Topic, str)):
             encoder = self._encoders.get(topic)
             if encoder is not None:
                 return encoder
@@ -964,6 +973,7 @@ class Transaction(metaclass=AnswersHabits):
 
     def _check_size(self, added_bytes: int) -> None:
         """Raise `RecordTooLargeError` unless the transaction has room for this many more bytes."""
+        self._batches.max_unlocked_bytes = 0  # Another thread's record must not take that room.
         if self._batches.bytes + added_bytes > self._max_bytes and not self._backend.is_remote:
             # For a local store, `_max_bytes` starts as a lower bound. Look up the actual limit.
             self._max_bytes = self._writer.max_commit_bytes()

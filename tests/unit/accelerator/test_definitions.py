@@ -14,9 +14,9 @@ import pytest
 
 from kafkalite import Record, RecordMetadata, Store, Topic
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Fetched
 from kafkalite.api.writing import delivery
 from kafkalite.api.writing.builder import BatchBuilder, BuilderObjects
+from kafkalite.backend import Fetched
 from kafkalite.common.operation import NO_RECORD, Append, Expectation, Operation, Prepared
 from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.native import Columns
@@ -356,7 +356,6 @@ def test_every_attribute_exists_on_its_owner(store: Store, topic: Topic[Any, Any
         "Delivery": dir(delivery.Delivery),
         "PendingBatch": dir(delivery.PendingBatch),
         "_Batches": dir(store.transaction()._batches),
-        "RLock": dir(store.transaction()._lock),
         "Operation": dir(Operation()),
         "Prepared": dir(Prepared),
         "TopicEncoder": dir(topic._encoder),

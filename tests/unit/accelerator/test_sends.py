@@ -2,12 +2,13 @@
 
 import gc
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from kafkalite import Store, accelerator
+from kafkalite.api import transaction
 from tests.kit import random_sends
 
 pytestmark = [pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator"), pytest.mark.store("file")]
@@ -17,18 +18,27 @@ def test_random_sends_give_the_same_journal_and_errors(path: Path, seed: int) ->
     random_sends.compare(path, seed, 50)
 
 
-def test_a_record_is_declined_while_another_thread_uses_its_transaction(store: Store) -> None:
-    topic = store.topic("t")
-    with store.transaction() as tx, ThreadPoolExecutor(1) as thread:
+@pytest.mark.parametrize("method", ["open_batch", "view"])
+def test_no_record_is_added_while_a_transaction_relies_on_its_batches(
+    store: Store, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    topic = store.topic("t", key_index=True)
+    original = getattr(transaction._Batches, method)
+    racing_deliveries = []
+
+    def race_after(batches: transaction._Batches, *arguments: Any) -> Any:
+        result = original(batches, *arguments)
+        builder = batches.builders[topic._state]
+        racing_deliveries.append(accelerator.c.add_to_transaction(builder, 1, b"", b"key", tx._views, batches))
+        return result
+
+    with store.transaction() as tx:
         tx.send(topic, b"first")
-        arguments = (tx._batches.builders[topic._state], 1, b"", None, tx._lock, tx._views, tx._batches, 10_000)
+        monkeypatch.setattr(transaction._Batches, method, race_after)
+        tx.send(topic, b"second", expected_end_offset=1)
+        tx.get(topic, b"key")
 
-        with tx._lock:
-            while_locked = thread.submit(accelerator.c.add_to_transaction, *arguments).result()
-        afterward = thread.submit(accelerator.c.add_to_transaction, *arguments).result()
-
-    assert while_locked is None
-    assert afterward.result().offset == 1
+    assert racing_deliveries == [None]
 
 
 def test_sends_leak_nothing(store: Store) -> None:
