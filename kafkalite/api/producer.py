@@ -337,8 +337,9 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         is_plain = partition is None and timestamp_ms is None and delay is None and deliver_at is None and not headers
         if is_plain and not send_hooks and accelerator.is_enabled:
-            delivery: Delivery[RecordMetadata] | None
-            delivery = accelerator.c.add_record(target.builder, target.partition_count, value, key)
+            delivery: Delivery[RecordMetadata] | None = accelerator.c.add_record(
+                target.builder, target.partition_count, value, key
+            )
             if delivery is not None:
                 return delivery
 

@@ -175,6 +175,11 @@ def lossless_type(serde: BatchSerde[Any]) -> type | None:
     return bytes if serde.is_identity else None
 
 
+def without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:
+    """Return the serde that handles the values other than `None`."""
+    return serde.inner if isinstance(serde, OptionalSerde) else serde
+
+
 class CustomSerde(Immutable, Generic[T]):
     """Wraps a user's serde: adds the batch functions, checks results, and turns exceptions into kafkalite's.
 
