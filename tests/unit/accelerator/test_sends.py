@@ -14,6 +14,7 @@ from tests.kit import random_sends
 pytestmark = [pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator"), pytest.mark.store("file")]
 
 
+@pytest.mark.gate
 def test_random_sends_give_the_same_journal_and_errors(path: Path, seed: int) -> None:
     random_sends.compare(path, seed, 50)
 
