@@ -127,6 +127,9 @@ def append_record(
     engine: object, metadata_type: type[_T], encoder: object, record: tuple[object, ...], timeout: float | None, /
 ) -> _T | None: ...
 
+# `append_atomically`. It sets `offsets` and `is_done` of `operation` as a commit does, even if it then raises.
+def append_records(engine: object, operation: object, writes: tuple[object, ...], timeout: float, /) -> bool | None: ...
+
 # Takes the FLUSH lock if it is free, and flushes as `Flusher._lead` does. `fixed` is `Committer.fixed`.
 def flush(fixed: tuple[object, ...], flusher: object, end: int, deadline: object, /) -> bool | None: ...
 

@@ -63,6 +63,8 @@
     X(Operation, is_done) \
     X(Operation, offsets) \
     X(Prepared, parts) \
+    /* api/topic.py */ \
+    X(Topic, _encoder) \
     /* common/encoder.py */ \
     X(TopicEncoder, _keyless_partition) \
     X(TopicEncoder, _plan) \

@@ -1,7 +1,8 @@
 /* Topic.append after the serdes: TopicEncoder.encode_one, then Engine.commit_all, without the objects in between.
  *
  * It *seals* the record into a batch that lacks only its offset, takes the WRITE lock, and commits the batch. The flush
- * and the wake-ups that follow are Python's: Engine._finish.
+ * and the wake-ups that follow are Python's: Engine._finish. `append_atomically` takes the same path with several
+ * records, each in a batch of its own.
  *
  * Functions return false on error, or to decline. They decline every invalid argument, which Python then reports. The
  * Commit owns all references.
@@ -12,6 +13,8 @@ enum {
     MAX_PAYLOAD_BYTES = 16 * 1024,
     MAX_ITEM_OVERHEAD = 3, /* a MessagePack tag, and a length of two bytes */
     RECORD_ARGUMENTS = 7,
+    WRITE_ITEMS = 4, /* of atomic_append.Write */
+    MAX_RECORDS = 2, /* Each has its Payload on the stack. */
 };
 
 /* The payload of a native batch with one record (formats/records/native.py), while it is packed.
@@ -24,12 +27,9 @@ typedef struct {
     uint8_t data[MAX_PAYLOAD_BYTES];
 } Payload;
 
-/* A call of append_record(). It owns no reference. */
+/* A record to append. It owns no reference. */
 typedef struct {
-    PyObject *engine;
-    PyObject *metadata_type;
     PyObject *encoder;
-    PyObject *timeout;
 
     /* The arguments of Topic.append. Each may be None. */
     PyObject *value;
@@ -47,6 +47,16 @@ typedef struct {
     uint8_t fields[FIELDS_SIZE];
     Batch batch;
 } Record;
+
+/* A call of append_record() or append_records(). It owns no reference. */
+typedef struct {
+    PyObject *engine;
+    PyObject *timeout;
+    PyObject *operation; /* the Operation that gets the outcome, or NULL */
+    Py_ssize_t count;
+    Record *records;
+    Payload *payloads; /* one for each record */
+} Request;
 
 /* Packing */
 
@@ -453,7 +463,7 @@ static bool find_committer(Commit *commit, PyObject *engine)
 }
 
 /* Return whether Engine.commit_all and Committer.submit would go straight to the append. Returns false on error too. */
-static bool can_append_now(Commit *commit, const Record *record)
+static bool can_append_now(Commit *commit, PyObject *timeout)
 {
     /* Queued operations come first, and a stopped process that pins the index's pages must be waited for. */
     if (PyObject_IsTrue(fixed(commit, FIXED_QUEUE)) != 0) {
@@ -472,7 +482,7 @@ static bool can_append_now(Commit *commit, const Record *record)
     }
 
     /* A timeout of None does not mean "forever" here. The caller is an event loop, which must not wait for a flush. */
-    if (record->timeout == Py_None) {
+    if (timeout == Py_None) {
         return get_attribute(commit, commit->committer, NAME(Committer, publishes_at_once)) == Py_True;
     }
     return true;
@@ -495,8 +505,29 @@ static bool check_key_offset(Commit *commit, const Record *record)
     return check_expectation(commit, record->topic, record->log_id, record->key, expected_offset);
 }
 
-/* Commit the sealed record. The caller holds WRITE, and calls abort_commit() if this returns false. */
-static bool commit_record(Commit *commit, Record *record)
+/* Set the `offsets` of the request's operation, and commit. Returns false on error, as end_commit() does. */
+static bool end_commit_with_outcome(Commit *commit, const Request *request)
+{
+    PyObject *offsets = own(commit, PyList_New(0));
+    if (!set_attribute(request->operation, NAME(Operation, offsets), offsets)) {
+        return false;
+    }
+    for (Py_ssize_t index = 0; index < request->count; index++) {
+        PyObject *offset = own(commit, PyLong_FromLongLong(request->records[index].batch.base_offset));
+        if (offset == NULL || PyList_Append(offsets, offset) < 0) {
+            return false;
+        }
+    }
+
+    PyObject *operations = own(commit, PyTuple_Pack(1, request->operation));
+    if (operations == NULL) {
+        return false;
+    }
+    return end_commit(commit, operations);
+}
+
+/* Commit the sealed records atomically. The caller holds WRITE, and calls abort_commit() if this returns false. */
+static bool commit_records(Commit *commit, const Request *request)
 {
     if (!begin_commit(commit)) {
         return false;
@@ -506,70 +537,97 @@ static bool commit_record(Commit *commit, Record *record)
         return false;
     }
 
-    if (!check_key_offset(commit, record)) {
-        return false;
+    int owned_before = commit->owned_count;
+    for (Py_ssize_t index = 0; index < request->count; index++) {
+        if (!check_key_offset(commit, &request->records[index])) {
+            return false;
+        }
+        release_owned(commit, owned_before);
     }
-    if (!add_batch(commit, &record->batch, record->topic, record->log_id, record->expected_end_offset,
-                   /* ends_operation */ true, &room)) {
-        return false;
+    for (Py_ssize_t index = 0; index < request->count; index++) {
+        Record *record = &request->records[index];
+        bool ends_operation = index == request->count - 1;
+        if (!add_batch(commit, &record->batch, record->topic, record->log_id, record->expected_end_offset,
+                       ends_operation, &room)) {
+            return false;
+        }
+        release_owned(commit, owned_before);
+    }
+
+    if (request->operation != NULL) {
+        return end_commit_with_outcome(commit, request);
     }
     return end_commit(commit, NULL);
 }
 
-/* Seal the record, and commit it under WRITE. `commit->is_committed` has the outcome. Either way, an exception may be
- * set. */
-static void try_append(Commit *commit, Record *record, Payload *payload)
+/* Seal the records, and commit them under WRITE. `commit->is_committed` has the outcome. Either way, an exception may
+ * be set. */
+static void try_append(Commit *commit, const Request *request)
 {
-    if (!find_committer(commit, record->engine)) {
+    if (!find_committer(commit, request->engine)) {
         return;
     }
-    if (!can_append_now(commit, record)) {
+    if (!can_append_now(commit, request->timeout)) {
         return;
     }
-    if (!seal_record(commit, record, payload)) {
-        return;
+    for (Py_ssize_t index = 0; index < request->count; index++) {
+        if (!seal_record(commit, &request->records[index], &request->payloads[index])) {
+            return;
+        }
     }
 
     PyObject *write_lock = fixed(commit, FIXED_WRITE_LOCK);
-    if (!acquire_lock(commit, write_lock, record->timeout)) {
+    if (!acquire_lock(commit, write_lock, request->timeout)) {
         return;
     }
-    if (!commit_record(commit, record)) {
+    if (!commit_records(commit, request)) {
         abort_commit(commit);
     }
     release_lock(write_lock);
 }
 
-/* Advance the encoder's turn, and call Engine._finish, which flushes up to position `end`, now or later, and wakes the
+/* Advance the encoders' turns, and call Engine._finish, which flushes up to position `end`, now or later, and wakes the
  * readers. Returns false on error, including one that is already set. */
-static bool publish_record(Commit *commit, const Record *record, PyObject *end)
+static bool publish_records(Commit *commit, const Request *request, PyObject *end)
 {
     if (PyErr_Occurred()) {
         return false;
     }
-    if (record->is_round_robin) {
-        if (!set_attribute(record->encoder, NAME(TopicEncoder, _keyless_partition), record->partition)) {
-            return false;
-        }
-    }
-
-    PyObject *log_ids = own(commit, PyTuple_Pack(1, record->log_id));
+    PyObject *log_ids = own(commit, PyTuple_New(request->count));
     if (log_ids == NULL) {
         return false;
     }
-    return own(commit, CALL_METHOD(record->engine, NAME(Engine, _finish), end, log_ids, record->timeout)) != NULL;
+
+    for (Py_ssize_t index = 0; index < request->count; index++) {
+        const Record *record = &request->records[index];
+        if (PyTuple_SetItem(log_ids, index, Py_NewRef(record->log_id)) < 0) {
+            return false;
+        }
+        if (record->is_round_robin) {
+            if (!set_attribute(record->encoder, NAME(TopicEncoder, _keyless_partition), record->partition)) {
+                return false;
+            }
+        }
+    }
+    return own(commit, CALL_METHOD(request->engine, NAME(Engine, _finish), end, log_ids, request->timeout)) != NULL;
 }
 
-/* Publish a committed record. Returns a new reference to its RecordMetadata, or NULL on error. */
-static PyObject *finish_append(Commit *commit, const Record *record)
+/* Publish the committed records. Returns false on error. */
+static bool finish_append(Commit *commit, const Request *request)
 {
+    accepted[RECORDS]++;
     PyObject *end = own(commit, PyLong_FromUnsignedLongLong(load64(commit->positions + POSITIONS_AT_TAIL)));
-    if (!publish_record(commit, record, end)) {
-        /* The record is committed, so it must become visible even though this call raises an exception. */
-        call_finally(record->engine, NAME(Engine, _publish_later), end);
-        return NULL;
+    if (!publish_records(commit, request, end)) {
+        /* The records are committed, so they must become visible even though this call raises an exception. */
+        call_finally(request->engine, NAME(Engine, _publish_later), end);
+        return false;
     }
+    return true;
+}
 
+/* Return a new reference to the RecordMetadata of a committed record, or NULL on error. */
+static PyObject *new_metadata(Commit *commit, PyObject *metadata_type, const Record *record)
+{
     PyObject *topic_name = get_attribute(commit, record->topic, NAME(TopicState, name));
     if (topic_name == NULL) {
         return NULL;
@@ -582,7 +640,7 @@ static PyObject *finish_append(Commit *commit, const Record *record)
     if (timestamp_ms == NULL) {
         return NULL;
     }
-    return new_named_tuple(record->metadata_type, PyTuple_Pack(4, topic_name, record->partition, offset, timestamp_ms));
+    return new_named_tuple(metadata_type, PyTuple_Pack(4, topic_name, record->partition, offset, timestamp_ms));
 }
 
 /* _c.append_record(). Returns a new reference to a RecordMetadata, or to None if it declines, or NULL on error. */
@@ -591,12 +649,8 @@ static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *arg
     if (!check_argument_count(count, 5)) {
         return NULL;
     }
-    Record record = {
-        .engine = arguments[0],
-        .metadata_type = arguments[1],
-        .encoder = arguments[2],
-        .timeout = arguments[4],
-    };
+    PyObject *metadata_type = arguments[1];
+    Record record = {.encoder = arguments[2]};
     PyObject *record_tuple = arguments[3];
     if (!PyArg_UnpackTuple(record_tuple, "record", RECORD_ARGUMENTS, RECORD_ARGUMENTS, &record.value, &record.key,
                            &record.partition, &record.headers, &record.timestamp_ms, &record.expected_end_offset,
@@ -606,14 +660,85 @@ static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *arg
 
     Commit commit = {0};
     Payload payload; /* An initializer would zero its whole buffer for every record. */
-    try_append(&commit, &record, &payload);
+    Request request = {
+        .engine = arguments[0],
+        .timeout = arguments[4],
+        .count = 1,
+        .records = &record,
+        .payloads = &payload,
+    };
+    try_append(&commit, &request);
 
-    PyObject *result;
-    if (commit.is_committed) {
-        result = finish_append(&commit, &record);
-        accepted[RECORDS]++;
-    } else {
+    PyObject *result = NULL;
+    if (!commit.is_committed) {
         result = decline(RECORDS);
+    } else if (finish_append(&commit, &request)) {
+        result = new_metadata(&commit, metadata_type, &record);
+    }
+    release_owned(&commit, 0);
+    return result;
+}
+
+/* Set the request's records from a tuple of atomic_append.Write. Declines none, and more than MAX_RECORDS. */
+static bool unpack_writes(Commit *commit, PyObject *writes, Request *request)
+{
+    request->count = PyTuple_Size(writes);
+    if (request->count < 1 || request->count > MAX_RECORDS) {
+        return false;
+    }
+    PyObject *partition = own(commit, PyLong_FromLong(0));
+    if (partition == NULL) {
+        return false;
+    }
+
+    for (Py_ssize_t index = 0; index < request->count; index++) {
+        Record *record = &request->records[index];
+        *record = (Record){
+            .partition = partition,
+            .headers = Py_None,
+            .timestamp_ms = Py_None,
+            .expected_end_offset = Py_None,
+        };
+        PyObject *topic;
+        if (!PyArg_UnpackTuple(PyTuple_GetItem(writes, index), "write", WRITE_ITEMS, WRITE_ITEMS, &topic, &record->key,
+                               &record->value, &record->expected_key_offset)) {
+            return false;
+        }
+        record->encoder = get_attribute(commit, topic, NAME(Topic, _encoder));
+        if (record->encoder == NULL) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* _c.append_records(). Returns a new reference to True, or to None if it declines, or NULL on error. */
+static PyObject *append_records(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count)
+{
+    if (!check_argument_count(count, 4)) {
+        return NULL;
+    }
+    Record records[MAX_RECORDS];
+    Payload payloads[MAX_RECORDS];
+    Request request = {
+        .engine = arguments[0],
+        .operation = arguments[1],
+        .timeout = arguments[3],
+        .records = records,
+        .payloads = payloads,
+    };
+    PyObject *writes = arguments[2];
+
+    Commit commit = {0};
+    if (unpack_writes(&commit, writes, &request)) {
+        try_append(&commit, &request);
+    }
+
+    PyObject *result = NULL;
+    if (!commit.is_committed) {
+        result = decline(RECORDS);
+    } else if (finish_append(&commit, &request)) {
+        result = Py_NewRef(Py_True);
     }
     release_owned(&commit, 0);
     return result;
@@ -621,5 +746,6 @@ static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *arg
 
 PyMethodDef record_functions[] = {
     FASTCALL(append_record),
+    FASTCALL(append_records),
     {0},
 };

@@ -32,6 +32,7 @@ from kafkalite.api import topic as sync_topic
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
+from kafkalite.api.writing.atomic_append import Write, commit_of
 from kafkalite.backend import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
@@ -661,8 +662,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         await outcome(self._closing)
 
 
-async def commit_shared(store: Store, commit: Commit) -> None:
-    """Like `direct.commit_directly`, with one flush for the commits of all tasks. A cancellation does not stop it."""
+async def append_atomically_async(store: Store, writes: Sequence[Write], min_free: float) -> None:
+    """Like `append_atomically`, with one flush for the commits of all tasks. A cancellation does not stop it."""
+    commit = commit_of(store._sync, writes, min_free)
     assert store._shared_commits is not None
     payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
     await store._shared_commits.submit(commit, payload_bytes)

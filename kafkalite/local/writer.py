@@ -4,8 +4,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from kafkalite import accelerator
 from kafkalite.backend import Commit, GroupOffsets
 from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.errors import KafkaliteError
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.storage import delayed
@@ -13,6 +15,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.preconditions import check_expectation
 from kafkalite.storage.prepared import prepare_all
 from kafkalite.storage.snapshot import Snapshot
+from kafkalite.system.clock import Deadline
 
 if TYPE_CHECKING:
     from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
@@ -74,6 +77,20 @@ class LocalWriter:
         from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
 
         TransactionCommit(self._engine, commit, self._id_claim).run(self, timeout, self._max_block_seconds)
+
+    def try_append_records(self, writes: tuple[object, ...], timeout: float) -> Sequence[int] | None:
+        """Do the common case of `append_atomically` in the accelerator. Return the offsets, or None if it declines."""
+        if self._engine.is_bounded:
+            return None  # C does not check the free space of a bounded store.
+
+        outcome = Commit()
+        try:
+            accelerator.c.append_records(self._engine, outcome, writes, timeout)
+        except KafkaliteError as failure:
+            from kafkalite.local.transactions.commit import TransactionCommit  # noqa: PLC0415
+
+            TransactionCommit(self._engine, outcome, None).conclude(failure, Deadline(self._max_block_seconds))
+        return outcome.offsets if outcome.is_done else None
 
     def commit_transactions(self, commits: Sequence[Commit]) -> list[BaseException | None]:
         """Like `commit_transaction` for each commit, but with one flush. Return the error of each, or None."""

@@ -862,6 +862,11 @@ class Engine:
         return is_free_within(self.index.reading, timeout)
 
     @property
+    def is_bounded(self) -> bool:
+        """Whether the store had a `max_store_bytes` when this process last read its settings."""
+        return bool(self.index.bound)
+
+    @property
     def is_active(self) -> bool:
         """Whether this process has the store open. A forked child does not, until it first uses the engine."""
         return self.is_open and not self._needs_reopening

@@ -8,16 +8,15 @@ many slots as tasks can run at once. The end of a task writes nothing here: read
 import secrets
 from contextlib import suppress
 
-from kafkalite import OffsetConflictError, Transaction
+from kafkalite import OffsetConflictError
 from kafkalite.system import lifecycle
-from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
+from kafkalite.tasks.topics import TaskTopics, Unfinished
 
 
 class Slots:
     """The slots of this process. Threads may share this."""
 
-    def __init__(self, topics: TaskTopics) -> None:
-        self._topics = topics
+    def __init__(self) -> None:
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -25,14 +24,18 @@ class Slots:
         self._free: list[bytes] = []
         self._by_task_id: dict[str, bytes] = {}
 
-    def occupy(self, tx: Transaction, task_id: str) -> None:
-        """Put a task into a slot, in the transaction that starts it."""
+    def reserve(self, task_id: str) -> bytes:
+        """Return the slot to which the commit that starts a task must write its id."""
+        slot = self._by_task_id.get(task_id)
+        if slot is not None:
+            return slot  # An earlier commit has failed.
+
         try:
             slot = self._free.pop()
         except IndexError:
             slot = secrets.token_hex(8).encode()
         self._by_task_id[task_id] = slot
-        tx.send(self._topics.running, key_of(task_id), key=slot, partition=0)
+        return slot
 
     def release(self, task_id: str) -> None:
         """Reuse the slot of a task that is known not to be running here."""

@@ -10,6 +10,9 @@
 `save` is a compare-and-set on the task's record in `unfinished`. So only a task's current attempt can finish it, and
 not after it was canceled. A queue may deliver a record again, but without a state in `unfinished` nothing runs.
 
+A *plain* task has no delay, no unique key and small arguments. On a local store, its enqueue, its start and its success
+are two records each, which need no `Transaction`.
+
 A task *stands in* for a new one with the same unique key, which is then not stored. An *alias* is an entry that leads
 from the id of the new task to that of this *holder*.
 """
@@ -29,8 +32,7 @@ import kafkalite
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction
 from kafkalite.api.store import refuse_inside_transaction
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
-from kafkalite.api.writing.direct import commit_directly, new_commit
-from kafkalite.backend import Commit
+from kafkalite.api.writing.atomic_append import Write, append_atomically
 from kafkalite.errors import ConfigError, NotScheduledError, OffsetOutOfRangeError, StoreFullError
 from kafkalite.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
@@ -83,7 +85,7 @@ class TaskStore:
         self.topics = TaskTopics(store, prefix, result_ttl)
         self.threads = Threads()
         self.free_space = FREE_SPACE
-        self._slots = Slots(self.topics)
+        self._slots = Slots()
 
         with store.autocommit(), suppress(KafkaliteError):  # This process may have no right to write.
             if self.topics.states.end_offsets()[0] == 0:
@@ -94,7 +96,7 @@ class TaskStore:
         """The store, for asyncio."""
         return kafkalite.aio.Store(self.store, self.threads)
 
-    @property
+    @cached_property
     def is_remote(self) -> bool:
         """Whether the store is reached through a server."""
         return self.store.location.startswith("kafka://")
@@ -239,7 +241,7 @@ class TaskStore:
             refuse_inside_transaction(self.store, "enqueue()", ENQUEUE_ADVICE)
             if self._is_plain(state) and not is_exempt:
                 with suppress(StoreFullError):  # A transaction can make room.
-                    commit_directly(self.store, self._plain_commit(state))
+                    append_atomically(self.store, self._plain_enqueue(state), self.free_space)
                     return TaskId(state.id)
             with self.store.transaction() as own_tx:
                 return self.add(state, own_tx, is_exempt=is_exempt, can_run=can_run)
@@ -258,12 +260,12 @@ class TaskStore:
 
     async def try_add_async(self, state: TaskState) -> TaskId | None:
         """Store a new task with one flush for all that are waiting. Return None if `add` must do that in a thread."""
-        from kafkalite.aio.store import commit_shared  # noqa: PLC0415  (a blocking program needs no asyncio)
+        from kafkalite.aio.store import append_atomically_async  # noqa: PLC0415  (a blocking program needs no asyncio)
 
         refuse_inside_transaction(self.store, "aenqueue()", ENQUEUE_ADVICE)
         if self._is_plain(state):
             with suppress(StoreFullError):
-                await commit_shared(self.astore, self._plain_commit(state))
+                await append_atomically_async(self.astore, self._plain_enqueue(state), self.free_space)
                 return TaskId(state.id)
         return None
 
@@ -272,10 +274,12 @@ class TaskStore:
         is_small_and_due = state.run_after is None and len(state.arguments) <= MAX_INLINE_BYTES
         return is_small_and_due and state.unique is None and self.topics.is_queue_open(state) and not self.is_remote
 
-    def _plain_commit(self, state: TaskState) -> Commit:
+    def _plain_enqueue(self, state: TaskState) -> tuple[Write, ...]:
         """Return what `_enqueue` would send for a plain task."""
-        values = ((self.topics.queue_of(state), _queue_value(state)), (self.topics.states, encode(state)))
-        return new_commit(self.store, key_of(state.id), values, self.free_space)
+        key = key_of(state.id)
+        queue_record = (self.topics.queue_of(state), key, _queue_value(state), None)
+        state_record = (self.topics.states, key, encode(state), None)
+        return queue_record, state_record
 
     def _add_unique(
         self, state: TaskState, task_id: TaskId, can_run: Callable[[TaskState], bool], tx: Transaction
@@ -315,10 +319,16 @@ class TaskStore:
 
     def save(self, task: Unfinished, state: TaskState, *, interrupts_worker: bool = False) -> Unfinished:
         """Replace a task's state, unless it has changed since it was read. Raises `OffsetConflictError`."""
+        if not interrupts_worker and (writes := self._plain_change(task, state)):
+            with suppress(StoreFullError):  # A transaction can make room.
+                state_offset, _ = append_atomically(self.store, writes)
+                self.clean_up_after(state)
+                return Unfinished(state, state_offset)
+
         with self.transaction() as tx:
             if state.status == "RUNNING" and task.state.status == "READY":
                 unique_keys.acquire(self.topics, tx, state)
-                self._slots.occupy(tx, state.id)
+                tx.send(self.topics.running, key_of(state.id), key=self._slots.reserve(state.id), partition=0)
             if state.is_canceled:
                 use_reserve(tx)
             if interrupts_worker:
@@ -327,6 +337,23 @@ class TaskStore:
 
         self.clean_up_after(state)
         return Unfinished(stored_state, delivery.result().offset)
+
+    def _plain_change(self, task: Unfinished, state: TaskState) -> tuple[Write, Write] | None:
+        """Return what `save` would send for the start or the success of a plain task, and otherwise None."""
+        if self.is_remote or state.unique is not None or state.schedule_id is not None or state.arguments == NULL:
+            return None
+
+        topics = self.topics
+        key = key_of(state.id)
+        if task.state.status == "READY" and state.status == "RUNNING":
+            state_record = (topics.states, key, encode(state), task.offset)
+            slot_record = (topics.running, self._slots.reserve(state.id), key, None)
+            return state_record, slot_record
+        if task.state.status == "RUNNING" and state.status == "SUCCESSFUL":
+            tombstone = (topics.states, key, None, task.offset)
+            result_record = (topics.results["SUCCESSFUL"], key, encode(state), None)
+            return tombstone, result_record
+        return None
 
     def clean_up_after(self, state: TaskState) -> None:
         """Free what a task no longer needs, now that this state is stored."""

@@ -25,6 +25,7 @@ import msgspec
 from kafkalite import Record, Store, Topic, Transaction, interrupts
 from kafkalite.api.store import supports_key_index
 from kafkalite.api.topic import without_interceptors
+from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
 from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
@@ -121,6 +122,8 @@ class TaskTopics:
         """Look up a key in one of these topics. It goes through a transaction only if that is passed."""
         if tx is not None:
             return tx.get(topic, key, partition=0)
+        if not may_be_enclosed():  # `autocommit` costs more than the lookup.
+            return topic.get(key, partition=0)
         with self.store.autocommit():
             return topic.get(key, partition=0)
 

@@ -17,6 +17,7 @@ import pytest
 import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.store import engine_of
+from kafkalite.api.writing.atomic_append import append_atomically
 from kafkalite.common.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.checksum import hash64, hash_parts
@@ -54,7 +55,7 @@ SEQUENCE_MODULUS = 2**31
 INDEX_HASHES_PER_TRACE = 50
 START_NS = 1_700_000_000 * 10**9
 WARM_UP_ROUNDS = 300
-CALLS_PER_ROUND = 10
+CALLS_PER_ROUND = 12
 
 
 class Workload:
@@ -128,6 +129,15 @@ class Workload:
         keys = self.mostly(self.random.choice([equal_keys, mixed_keys]), None)
         values = [self.value() for _ in range(count)]
         return topic.append_many(values, keys=keys, **self.conditions(topic, key))
+
+    def append_atomically(self, topic: Any) -> object:
+        events = self.topics["events"]
+        latest = events.get(b"key1")
+        key_offset = latest.offset if latest else -1
+        writes = [(topic, self.key(), self.value(), self.mostly(None, -1)) for _ in range(self.mostly(1, 0, 2))]
+        writes.append((events, b"key1", self.value(), self.mostly(key_offset, None, -2, 0)))
+        self.random.shuffle(writes)
+        return append_atomically(self.store, tuple(writes))
 
     def send(self, topic: Any) -> object:
         targets = (topic, self.topics["spread"], topic)
@@ -206,6 +216,7 @@ class Workload:
         weights = {
             self.append: 140,
             self.append_many: 20,
+            self.append_atomically: 20,
             self.send: 6,
             self.append_idempotently: 12,
             self.transaction: 12,
@@ -304,6 +315,7 @@ def leaked(path: Path, calls: int) -> int:
             headers,
             topic.name,
             topic._state,
+            topic._encoder,
             engine,
             engine.committer,
             engine.flusher,
@@ -317,7 +329,10 @@ def leaked(path: Path, calls: int) -> int:
             for _ in range(rounds):
                 offset = topic.append(value, key=key, headers=headers).offset
                 topic.append_many([value, None], keys=[key, key], expected_key_offset=offset)
+                append_atomically(store, ((topic, key, value, None), (topic, key, None, None)))
 
+                with contextlib.suppress(kafkalite.OffsetConflictError):
+                    append_atomically(store, ((topic, key, value, None), (topic, key, None, offset)))
                 with contextlib.suppress(kafkalite.OffsetConflictError):
                     topic.append(value, key=key, expected_key_offset=offset)
                 with contextlib.suppress(kafkalite.errors.SerializationError):

@@ -358,6 +358,7 @@ def test_every_attribute_exists_on_its_owner(store: Store, topic: Topic[Any, Any
         "_Batches": dir(store.transaction()._batches),
         "Operation": dir(Operation()),
         "Prepared": dir(Prepared),
+        "Topic": dir(topic),
         "TopicEncoder": dir(topic._encoder),
         "TopicState": dir(topic._encoder.state),
         "settings": list(topic._encoder.state.settings),

@@ -14,6 +14,7 @@ import pytest
 import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.store import engine_of
+from kafkalite.api.writing.atomic_append import append_atomically
 from kafkalite.common.operation import Append, Priority
 from kafkalite.errors import InterruptedCallError, KafkaliteError, OffsetConflictError, StoreFailedError
 from kafkalite.storage.cleaner.log_start import remove_before
@@ -101,6 +102,59 @@ def test_an_operation_is_done_before_any_python_code_can_be_interrupted(
         list(map(engine.commit, operations))
     assert [operation.offsets[0] for operation in operations] == [record.offset for record in topic.read(start=1)]
     monkeypatch.undo()
+
+
+def append_two(store: kafkalite.Store, topic: Topic) -> None:
+    append_atomically(store, ((topic, b"k", b"x", 0), (topic, b"other", b"x", None)))
+
+
+@pytest.mark.parametrize("at", range(1, 6))
+@pytest.mark.parametrize("error", [KeyboardInterrupt, lambda: OSError(errno.EIO, "injected")])
+def test_an_atomic_append_has_the_same_outcome_after_a_fault(
+    open_store: OpenStore,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    manual_clock: ManualClock,
+    at: int,
+    error: Any,
+) -> None:
+    outcomes = []
+    for with_c in True, False:
+        monkeypatch.setattr(accelerator, "is_enabled", with_c)
+        store = open_store(tmp_path / f"{with_c}.klite")
+        topic = used(store)
+        failure = None  # A failed flush is repeated, so the call may succeed.
+        try:
+            with Fault(at, error) as fault:
+                append_two(store, topic)
+        except (KeyboardInterrupt, OSError, KafkaliteError) as raised:
+            failure = repr(raised)
+        manual_clock.advance(2)
+        outcomes.append((fault.fault_points, failure, kit.values(store)))
+
+    assert outcomes[0] == outcomes[1]
+
+
+def test_an_atomic_append_that_cannot_be_flushed_has_an_unknown_outcome(
+    store: kafkalite.Store, topic: Topic, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch, accepted(records=1):
+        patch.setattr(disk, "flush", Mock(side_effect=OSError(errno.EIO, "injected")))
+        with pytest.raises(kafkalite.errors.OutcomeUnknownError):
+            append_two(store, topic)
+
+
+def test_an_atomic_append_follows_earlier_sends(store: kafkalite.Store, topic: Topic) -> None:
+    store.producer(linger_ms=30_000).send(topic, b"sent", key=b"other")
+
+    append_two(store, topic)
+
+    assert kit.values(store) == [b"first", b"sent", b"x", b"x"]
+
+
+def test_an_atomic_append_does_not_bypass_a_transaction(store: kafkalite.Store, topic: Topic) -> None:
+    with store.transaction(), pytest.raises(kafkalite.errors.TransactionStateError):
+        append_two(store, topic)
 
 
 @pytest.mark.parametrize("at", range(1, 6))

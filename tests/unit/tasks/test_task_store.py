@@ -96,3 +96,14 @@ def test_a_pool_applies_its_ttl_and_compacts_early_only_in_a_bounded_store(app: 
         assert tasks.topics.states.settings["min_compaction_lag_ms"] == lag_ms
 
     assert TaskStore(app.store).topics.result_ttl == timedelta(seconds=5)
+
+
+def test_a_plain_task_needs_no_transaction(app: Tasks, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = declare(app, lambda: 7)
+    deliver(app, job.enqueue())  # This opens the topics.
+    monkeypatch.setattr("kafkalite.Transaction.__init__", None)
+
+    result = job.enqueue()
+    deliver(app, result)
+
+    assert result.get(0) == 7

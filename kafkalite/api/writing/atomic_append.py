@@ -1,0 +1,62 @@
+"""Appends a few serialized records to topics of a local store in one commit, through the short path of `Topic.append`.
+
+This has the outcomes of a `Transaction`, but no reads, delays, deliveries or interceptors.
+"""
+
+from collections.abc import Sequence
+from typing import Any, cast
+
+from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.store import Store
+from kafkalite.api.topic import Topic
+from kafkalite.api.writing import write_order
+from kafkalite.backend import Commit
+from kafkalite.common import enclosing
+from kafkalite.common.operation import Append, Expectation
+from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.local.writer import LocalWriter
+from kafkalite.system import lifecycle
+from kafkalite.system.clock import Deadline
+
+Write = tuple[Topic[bytes, Any], bytes, bytes | None, int | None]
+"""A record for partition 0: its topic, key, value and `expected_key_offset`. `accelerator/record.c` unpacks this."""
+
+
+@lifecycle.call
+def append_atomically(store: Store, writes: tuple[Write, ...], min_free: float = 0.0) -> Sequence[int]:
+    """Store all of these records or none, and return their offsets. `min_free` is as for `require_free_space`.
+
+    After an error, they may be stored only if that is `OutcomeUnknownError`.
+    """
+    handle = store._handle
+    if enclosing.may_be_enclosed():
+        enclosing.refuse_write(handle.backend, "this write")
+
+    if handle.engine is not None and not handle.is_closed and not unstored_sends.by_topic:
+        offsets = cast("LocalWriter", handle.writer).try_append_records(writes, DEFAULT_TIMEOUT)
+        if offsets is not None:
+            return offsets
+
+    commit = commit_of(store, writes, min_free)
+    write_order.store_sends_before(handle.backend, commit, Deadline(DEFAULT_TIMEOUT))
+    handle.writer.commit_transaction(commit, DEFAULT_TIMEOUT)
+    return commit.offsets
+
+
+def commit_of(store: Store, writes: Sequence[Write], min_free: float) -> Commit:
+    """Validate the records, and return their commit. This never waits, so an event loop may call it."""
+    store._handle.check_writable()
+
+    appends: list[Append] = []
+    expectations: list[Expectation] = []
+    for topic, key, value, expected_key_offset in writes:
+        log_id = topic._state.log_ids[0]
+        _, batch = topic._encoder.encode_one(value, key, 0, (), None, None)
+        appends.append(Append(log_id, batch, topic._state))
+        if expected_key_offset is not None:
+            expectations.append(topic._encoder.raw_expectation(log_id, key, expected_key_offset))
+
+    commit = Commit(appends)
+    commit.expectations = expectations
+    commit.min_free = min_free
+    return commit
