@@ -13,9 +13,6 @@ its partitions. Instead it is closed, and its followers join a new one. That hap
 
 Any other error is passed to all followers. The scan refers to them weakly, and ends after the last one.
 
-Starting a thread costs more than a brief wait, such as that for a task's result. So while a local topic has no scan,
-one follower with a timeout may be a `LoneFollower`, which reads the new records itself. Any others share a scan.
-
 A `Source` is a topic with the offsets to read. If it `grows`, partitions that are added later are followed too. A
 `Wait` is a function `(logs, is_ready, deadline)` that does a reader's sleeping; asyncio passes its own. Followers wait
 for `NO_LOGS`, because it is the scan that wakes them, and not an append.
@@ -55,8 +52,6 @@ RECENT_BYTES: Final = 8 * 1024 * 1024
 
 _scans: Final = WeakValueDictionary[object, "Scan"]()
 """The newest scan, by process, handle and topic."""
-_lone_followers: Final = WeakValueDictionary[object, "LoneFollower"]()
-"""The follower that does without a scan, by process, handle and topic."""
 _locks: Final = defaultdict[int, threading.RLock](threading.RLock)
 """The lock that guards the offsets of all scans and followers. Its holder does no I/O.
 
@@ -206,55 +201,6 @@ class Scan:
         """Stop scanning. The followers join another scan, unless the store is closed."""
         self.is_closed = True
         self._wake_all()
-
-
-def follow_indexed_key(
-    handle: Handle,
-    source: Source,
-    wait: Wait | None,
-    history: KeyReader,
-    partition_of: _Partitioner | None,
-    *,
-    is_brief: bool,
-) -> Reader:
-    """Return a `LoneFollower` if the wait `is_brief` and the topic has no other follower, or else a `Follower`."""
-    scan_key = (lifecycle.forks, handle, source.topic)
-    scan = _scans.get(scan_key)
-    has_scan = scan is not None and not scan.is_closed and bool(scan.followers)
-    has_others = has_scan or scan_key in _lone_followers
-    # Only a `Follower` notices that `partition_of` has moved the key, and shares its fetches from a server.
-    needs_scan = partition_of is not None or handle.backend.is_remote
-
-    if is_brief and not has_others and not needs_scan:
-        follower = LoneFollower(handle, source, wait, history)
-        with _locks[lifecycle.forks]:
-            # Another thread may have opened one meanwhile.
-            if _lone_followers.setdefault(scan_key, follower) is follower:
-                return follower
-    return Follower(handle, source, wait, history, partition_of)
-
-
-class LoneFollower:
-    """A `Reader` of an indexed key in one partition: first `history`, then the new records, in the caller's thread.
-
-    Every commit to the partition wakes it, which is why a topic has only one.
-    """
-
-    def __init__(self, handle: Handle, source: Source, wait: Wait | None, history: KeyReader) -> None:
-        self._history: KeyReader | None = history
-        new_offsets = Range(history.page.partition, history.page.end, None)
-        source = source._replace(ranges=[new_offsets], grows=False)
-        self._new_records = handle.backend.reader([source], follow=True, wait=wait)
-
-    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
-        """Return the next records, passed through `decode`. Raises StopIteration if none arrive within `timeout`."""
-        if self._history is not None:
-            # Do not use `suppress` here: Ctrl-C in its `__exit__` would drop the records.
-            try:
-                return self._history.take(decode, None)
-            except StopIteration:
-                self._history = None
-        return self._new_records.take(decode, timeout)
 
 
 class Follower:

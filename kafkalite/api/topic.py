@@ -29,7 +29,7 @@ from kafkalite import accelerator
 from kafkalite import config as config_table
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, error_with_record
 from kafkalite.api.display import Tail
-from kafkalite.api.following import Follower, follow_indexed_key
+from kafkalite.api.following import Follower
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader, TransactionKeyReader
 from kafkalite.api.positions import (
@@ -931,7 +931,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             return self._history_to_end(history, wait)
         if until is None:
             partition_of = self._encoder.partition_of if partition is None else None
-            return follow_indexed_key(self._handle, source, wait, history, partition_of, is_brief=timeout is not None)
+            return Follower(self._handle, source, wait, history, partition_of)
         return history
 
     def _history_to_end(self, history: KeyReader, wait: Wait | None, max_records: int = INT64_MAX) -> Reader:

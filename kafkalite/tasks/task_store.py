@@ -33,7 +33,7 @@ from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetad
 from kafkalite.api.store import refuse_inside_transaction
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
 from kafkalite.api.writing.atomic_append import Write, append_atomically
-from kafkalite.errors import ConfigError, NotScheduledError, OffsetOutOfRangeError, StoreFullError
+from kafkalite.errors import ConfigError, NotScheduledError, StoreFullError
 from kafkalite.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
@@ -41,6 +41,7 @@ from kafkalite.tasks import counting, retention, unique_keys
 from kafkalite.tasks.running import Slots
 from kafkalite.tasks.state import NULL, Status, TaskState, canceled, decode, encode, now, seconds_until_due
 from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
+from kafkalite.tasks.waiting import Waiters
 
 T = TypeVar("T")
 
@@ -86,6 +87,7 @@ class TaskStore:
         self.threads = Threads()
         self.free_space = FREE_SPACE
         self._slots = Slots()
+        self._waiters = Waiters(self.topics, is_remote=self.is_remote)
 
         with store.autocommit(), suppress(KafkaliteError):  # This process may have no right to write.
             if self.topics.states.end_offsets()[0] == 0:
@@ -190,18 +192,12 @@ class TaskStore:
         return not deadline.passed()
 
     def wait(self, task: Unfinished, seconds: float) -> None:
-        """Sleep until a task's state has changed, or the time is up."""
-        states = self.topics.states
-        with suppress(OffsetOutOfRangeError):
-            changes = states.read(0, key=key_of(task.state.id), start=task.offset + 1, until=None, timeout=seconds)
-            next(changes, None)
+        """Sleep until a task is finished, or the time is up. Another change of its state may end the sleep too."""
+        self._waiters.wait(task, seconds)
 
     async def wait_async(self, task: Unfinished, seconds: float) -> None:
-        """Sleep until a task's state has changed, or the time is up."""
-        states = kafkalite.aio.Topic(self.astore, self.topics.states)
-        with suppress(OffsetOutOfRangeError):
-            changes = states.read(0, key=key_of(task.state.id), start=task.offset + 1, until=None, timeout=seconds)
-            await anext(changes, None)
+        """Like `wait`, without blocking the event loop."""
+        await self._waiters.wait_async(self.astore, task, seconds)
 
     # Transactions
 
