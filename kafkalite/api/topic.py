@@ -45,7 +45,7 @@ from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
 from kafkalite.backend import Backend, Commit, Fetched, KeyRange, Range, Reader, Source
 from kafkalite.common import calls, enclosing
 from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.encoder import TopicEncoder
+from kafkalite.common.encoder import TopicEncoder, single_key
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.operation import Append, Priority
 from kafkalite.common.scheduled import new_id
@@ -371,7 +371,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         commit = Commit((append,))
         commit.schedule_ids = schedule_ids
         if expected_key_offset is not None:
-            commit.expectations = (self._encoder.raw_expectation(log_id, key, expected_key_offset),)
+            commit.expectations = (self._encoder.expectation(log_id, key, expected_key_offset),)
         return commit, partition
 
     def _refresh_before_append(self) -> None:
@@ -470,15 +470,13 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         if bulk.has_lazy_column((values, keys, headers, timestamps_ms)):
             with enclosing.reading_iterables(self._backend):
                 values, keys, headers, timestamps_ms = bulk.read_all(values, (keys, headers, timestamps_ms))
-        if expected_key_offset is not None and keys is not None:
-            keys = list(keys)  # The keys are read twice: for the batches, and for the expectation.
         state = self._state
         if self._backend.is_remote or self._encoder.has_formats:
             self._refresh_before_append()
 
         # `due_ms` is None without a delay, and 0 for records that are already due, which bypass the schedule.
         due_ms = due_time(delay, deliver_at, self._handle.writer)
-        batches = self._encoder.encode_many(
+        batches, raw_keys = self._encoder.encode_many(
             values, keys, partition, headers, timestamps_ms, expected_end_offset, due_ms
         )
 
@@ -503,7 +501,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             # This raises `UnsupportedError` if there is an expectation, and the backend cannot check one.
             self._handle.writer.validate((), (), bool(commit.expectations))
         elif expected_key_offset is not None:
-            commit.expectations = (self._encoder.expectation(appends[0].log_id, keys, expected_key_offset),)
+            raw_key = single_key(raw_keys)
+            commit.expectations = (self._encoder.expectation(appends[0].log_id, raw_key, expected_key_offset),)
         return commit
 
     def _append_many_outcome(self, commit: Commit) -> OffsetRanges:

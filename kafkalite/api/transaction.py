@@ -40,7 +40,7 @@ from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingG
 from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend import Backend, Commit, Fetched, GroupOffsets, MemberOffsets, Source, Writer
 from kafkalite.common import calls, enclosing
-from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key
+from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key, single_key
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.offsets import check_offsets
 from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
@@ -811,9 +811,7 @@ class Transaction(metaclass=AnswersHabits):
             elif expected_key_offset is not None:
                 # All records must have the same key, and therefore the same partition.
                 key_partition, _ = parts[0]
-                raw_keys = set(columns.keys or ())
-                raw_key = raw_keys.pop() if len(raw_keys) == 1 else None
-                self._expect_key(encoder, key_partition, raw_key, expected_key_offset)
+                self._expect_key(encoder, key_partition, single_key(columns.keys), expected_key_offset)
 
             batches = self._batches.add_columns(encoder, parts, log_ids, expected_end_offset, size, due_ms)
             if encoder.state in self._views and not due_ms:
@@ -831,7 +829,7 @@ class Transaction(metaclass=AnswersHabits):
             return
 
         log_id = encoder.state.log_ids[partition]
-        self._expectations.append(encoder.raw_expectation(log_id, raw_key, offset))
+        self._expectations.append(encoder.expectation(log_id, raw_key, offset))
 
     def cancel(self, topic: Topic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False) -> None:
         """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.

@@ -153,6 +153,12 @@ def missing_key(state: TopicState) -> InvalidRecordError:
     )
 
 
+def single_key(keys: Iterable[Raw] | None) -> Raw:
+    """Return the serialized key that all records have, or None if they have no single key."""
+    distinct_keys = set(keys or ())
+    return distinct_keys.pop() if len(distinct_keys) == 1 else None
+
+
 class TopicEncoder(Generic[K, V]):
     """Turns keys and values of one topic into batches. Threads may share it.
 
@@ -401,23 +407,12 @@ class TopicEncoder(Generic[K, V]):
             recorded.check_lookup(self.state.name, self._refreshed().settings["key_format"], self._key_format)
         return raw_key
 
-    def expectation(self, log_id: int, keys: Iterable[K | None] | None, offset: int) -> Expectation:
+    def expectation(self, log_id: int, key: Raw, offset: int) -> Expectation:
         """Return the commit's precondition on the single key of its records; raise `ConfigError` if it is invalid.
 
         The commit then fails unless that key's last record is at `offset`. `NO_RECORD` requires that it has none.
+        A `key` of None means that the records have no single key, and is refused.
         """
-        return self.raw_expectation(log_id, self.single_raw_key(keys), offset)
-
-    def single_raw_key(self, keys: Iterable[K | None] | None) -> Raw:
-        """Return the serialized key that all records have, or None if they have no single key."""
-        raw_keys = set()
-        for key in keys or ():
-            raw_key = None if key is None else self.serialize_key(key)
-            raw_keys.add(raw_key)
-        return raw_keys.pop() if len(raw_keys) == 1 else None
-
-    def raw_expectation(self, log_id: int, key: Raw, offset: int) -> Expectation:
-        """Like `expectation`, for a serialized key. None means that the records have no single key, and is refused."""
         if type(offset) is not int or offset < NO_RECORD:
             raise ConfigError(
                 f"expected_key_offset={offset!r} is not valid: pass the offset of the key's last record, -1 for none"
@@ -493,10 +488,11 @@ class TopicEncoder(Generic[K, V]):
         timestamps_ms: Iterable[int] | None,
         expected_end_offset: int | None,
         due_ms: int | None = None,
-    ) -> list[tuple[int, SealedBatch, Sequence[bytes]]]:
+    ) -> tuple[list[tuple[int, SealedBatch, Sequence[bytes]]], Sequence[Raw] | None]:
         """Serialize, check and seal records, in batches of at most about 1 MiB.
 
-        Returns (partition, batch, schedule ids) for each batch. The records of a partition keep their order.
+        Returns (partition, batch, schedule ids) for each batch, and the serialized keys. The records of a partition
+        keep their order.
         """
         if expected_end_offset is not None:
             self.check_expected(expected_end_offset, partition)
@@ -514,18 +510,18 @@ class TopicEncoder(Generic[K, V]):
                 values = list(checked_column(values))
             batch = self._try_seal_bytes(values)
             if batch is not None:
-                return [(partition, batch, ())]
+                return [(partition, batch, ())], None
 
         columns = self.columns(values, keys, headers, timestamps_ms, due_ms)
         if not columns.values:
-            return []
+            return [], None
 
         batches = []
         for number, partition_columns in self.by_partition(columns, partition):
             for batch_columns in partition_columns.split(BATCH_BYTES):
                 batch = self.seal(batch_columns)
                 batches.append((number, batch, batch_columns.schedule_ids))
-        return batches
+        return batches, columns.keys
 
     def _try_seal_bytes(self, values: Sequence[Any]) -> SealedBatch | None:
         """Seal values if all of them are bytes and fit into one batch. Otherwise return None.

@@ -54,7 +54,7 @@ def commit_of(store: Store, writes: Sequence[Write], min_free: float) -> Commit:
         _, batch = topic._encoder.encode_one(value, key, 0, (), None, None)
         appends.append(Append(log_id, batch, topic._state))
         if expected_key_offset is not None:
-            expectations.append(topic._encoder.raw_expectation(log_id, key, expected_key_offset))
+            expectations.append(topic._encoder.expectation(log_id, key, expected_key_offset))
 
     commit = Commit(appends)
     commit.expectations = expectations

@@ -49,6 +49,31 @@ def test_a_transaction_serializes_each_key_once(store: Store, expected_key_offse
     assert serde.serialized == [*TEXTS, "last"]
 
 
+def test_conditional_appends_serialize_each_key_once(store: Store) -> None:
+    serde = RecordingSerde()
+    topic = store.topic("t", key=serde, key_index=True)
+
+    topic.append(bytes(100 * KIB), key="one", expected_key_offset=-1)  # This is too large for the accelerator.
+    topic.append_many([b"", b""], keys=["many", "many"], expected_key_offset=-1)
+
+    assert serde.serialized == ["one", "many", "many"]
+
+
+@pytest.mark.real_time
+def test_conditional_asyncio_appends_serialize_each_key_once(path: Path) -> None:
+    serde = RecordingSerde()
+
+    async def append_all() -> None:
+        async with aio.connect(path) as store:
+            topic = await store.topic("t", key=serde, key_index=True)
+            await topic.append(bytes(100 * KIB), key="one", expected_key_offset=-1)
+            await topic.append_many([b"", b""], keys=["many", "many"], expected_key_offset=-1)
+
+    asyncio.run(append_all())
+
+    assert serde.serialized == ["one", "many", "many"]
+
+
 @pytest.mark.real_time
 def test_an_asyncio_send_that_waits_for_memory_is_serialized_once(path: Path) -> None:
     serde = RecordingSerde()
