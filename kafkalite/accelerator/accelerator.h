@@ -9,6 +9,7 @@
 #define PY_SSIZE_T_CLEAN
 #define Py_LIMITED_API 0x030B0000
 #include <Python.h>
+#include <structmember.h>
 
 /* Since 3.13, the headers ignore PY_SSIZE_T_CLEAN, without which 3.11 and 3.12 refuse '#' in a format. These names of
    the stable ABI work in all versions. */
@@ -30,6 +31,7 @@ PyAPI_FUNC(PyObject *) _Py_BuildValue_SizeT(const char *, ...);
 
 #include "format.h"
 #include "python_objects.h"
+#include "slots.h"
 
 enum {
     NS_PER_US = 1000,

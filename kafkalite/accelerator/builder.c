@@ -2,7 +2,7 @@
  *
  * Between checking that a batch is not sealed and adding the row, no Python code runs, not even the garbage collector.
  */
-#include "commit.h"
+#include "accelerator.h"
 
 /* The arguments of add_record(), followed by the further ones of add_to_transaction(). */
 enum {
@@ -36,29 +36,17 @@ static PyObject *builder_object(const Send *send, int index)
     return PyTuple_GetItem(send->objects, index);
 }
 
-/* Return whether `object.name is expected`. Returns false on error. */
-static bool attribute_is(PyObject *object, PyObject *name, PyObject *expected)
+/* Read an attribute that is an integer. Returns false to decline. */
+static bool read_size(PyObject *object, Slot *slot, int64_t *size)
 {
-    PyObject *value = PyObject_GetAttr(object, name);
-    bool is_expected = value == expected;
-    Py_XDECREF(value);
-    return is_expected;
+    return to_integer(read_slot(object, slot), size);
 }
 
-/* Read `object.name`. Returns false on error, or if to_integer() declines. */
-static bool read_size(PyObject *object, PyObject *name, int64_t *size)
-{
-    PyObject *value = PyObject_GetAttr(object, name);
-    bool is_read = to_integer(value, size);
-    Py_XDECREF(value);
-    return is_read;
-}
-
-/* Do `object.name = size`. Returns false on error. */
-static bool write_size(PyObject *object, PyObject *name, int64_t size)
+/* Set an attribute that read_size() has read. Returns false on error. */
+static bool write_size(PyObject *object, Slot *slot, int64_t size)
 {
     PyObject *value = PyLong_FromLongLong(size);
-    bool is_written = set_attribute(object, name, value);
+    bool is_written = value != NULL && write_slot(object, slot, value);
     Py_XDECREF(value);
     return is_written;
 }
@@ -85,10 +73,10 @@ static bool check_record(Send *send)
 
     PyObject *topic = builder_object(send, BUILDER_TOPIC);
     int64_t max_bytes;
-    if (!read_size(topic, NAME(TopicState, max_record_bytes), &max_bytes) || send->size > max_bytes) {
+    if (!read_size(topic, SLOT(TopicState, max_record_bytes), &max_bytes) || send->size > max_bytes) {
         return false;
     }
-    return send->key != Py_None || attribute_is(topic, NAME(TopicState, is_compacted), Py_False);
+    return send->key != Py_None || read_slot(topic, SLOT(TopicState, is_compacted)) == Py_False;
 }
 
 /* Return a new reference to the record's partition, or to None if that is yet to be chosen, or NULL on error. */
@@ -98,7 +86,7 @@ static PyObject *partition_of(const Send *send)
         return PyLong_FromLong(0);
     }
     if (send->key == Py_None) {
-        return PyObject_GetAttr(send->builder, NAME(BatchBuilder, _sticky_partition));
+        return Py_XNewRef(read_slot(send->builder, SLOT(BatchBuilder, _sticky_partition)));
     }
     uint32_t hash = murmur2((const uint8_t *)PyBytes_AsString(send->key), (size_t)Py_SIZE(send->key));
     return PyLong_FromLongLong((hash & INT32_MAX) % send->partition_count);
@@ -114,7 +102,7 @@ static PyObject *find_batch(const Send *send)
     PyObject *batch = PyDict_GetItemWithError(builder_object(send, BUILDER_OPEN), partition);
     Py_DECREF(partition);
 
-    if (batch == NULL || !attribute_is(batch, NAME(PendingBatch, owners), Py_None)) {
+    if (batch == NULL || read_slot(batch, SLOT(PendingBatch, owners)) != Py_None) {
         return NULL;
     }
     return Py_NewRef(batch);
@@ -151,8 +139,8 @@ static PyObject *new_delivery(const Send *send, PyObject *batch, PyObject *token
     if (delivery == NULL) {
         return NULL;
     }
-    if (!set_attribute(delivery, NAME(Delivery, _pending), batch) ||
-        !set_attribute(delivery, NAME(Delivery, _token), token)) {
+    if (!write_slot(delivery, SLOT(Delivery, _pending), batch) ||
+        !write_slot(delivery, SLOT(Delivery, _token), token)) {
         Py_CLEAR(delivery);
     }
     return delivery;
@@ -168,20 +156,20 @@ static bool reserve_in_transaction(const Send *send)
 
     PyObject *batches = send->transaction_batches;
     int64_t max_bytes;
-    if (!read_size(batches, NAME(_Batches, max_unlocked_bytes), &max_bytes)) {
+    if (!read_size(batches, SLOT(_Batches, max_unlocked_bytes), &max_bytes)) {
         return false;
     }
     int64_t total_bytes;
-    if (!read_size(batches, NAME(_Batches, bytes), &total_bytes) || total_bytes + send->size > max_bytes) {
+    if (!read_size(batches, SLOT(_Batches, bytes), &total_bytes) || total_bytes + send->size > max_bytes) {
         return false;
     }
-    return write_size(batches, NAME(_Batches, bytes), total_bytes + send->size);
+    return write_size(batches, SLOT(_Batches, bytes), total_bytes + send->size);
 }
 
 /* Count the record's size. Declines if the batch is sealed or would be full, or if its transaction declines. */
 static bool reserve_room(const Send *send, PyObject *batch)
 {
-    if (!attribute_is(batch, NAME(PendingBatch, is_sealed), Py_False)) {
+    if (read_slot(batch, SLOT(PendingBatch, is_sealed)) != Py_False) {
         return false;
     }
     int64_t full_bytes;
@@ -189,20 +177,20 @@ static bool reserve_room(const Send *send, PyObject *batch)
         return false;
     }
     int64_t batch_bytes;
-    if (!read_size(batch, NAME(PendingBatch, size), &batch_bytes) || batch_bytes + send->size >= full_bytes) {
+    if (!read_size(batch, SLOT(PendingBatch, size), &batch_bytes) || batch_bytes + send->size >= full_bytes) {
         return false;
     }
 
     if (send->transaction_batches != NULL && !reserve_in_transaction(send)) {
         return false;
     }
-    return write_size(batch, NAME(PendingBatch, size), batch_bytes + send->size);
+    return write_size(batch, SLOT(PendingBatch, size), batch_bytes + send->size);
 }
 
 /* Append all entries of the record's row to the batch, or none. Returns false on error. */
 static bool append_row(const Send *send, PyObject *batch, PyObject *timestamp, PyObject *token)
 {
-    PyObject *rows = PyObject_GetAttr(batch, NAME(PendingBatch, rows));
+    PyObject *rows = read_slot(batch, SLOT(PendingBatch, rows));
     if (rows == NULL) {
         return false;
     }
@@ -220,7 +208,6 @@ static bool append_row(const Send *send, PyObject *batch, PyObject *timestamp, P
         Py_ssize_t end = PyList_Size(rows);
         PyList_SetSlice(rows, end - count, end, NULL);
     }
-    Py_DECREF(rows);
     return count == PENDING_ITEMS;
 }
 
@@ -255,11 +242,11 @@ static bool parse_send(PyObject *const *arguments, Send *send)
         .value = arguments[ARGUMENT_VALUE],
         .key = arguments[ARGUMENT_KEY],
     };
-    send->objects = PyObject_GetAttr(send->builder, NAME(BatchBuilder, fixed));
+    /* The builder never replaces this tuple, and so keeps it alive. */
+    send->objects = read_slot(send->builder, SLOT(BatchBuilder, fixed));
     if (send->objects == NULL) {
         return false;
     }
-    Py_DECREF(send->objects); /* The builder never replaces this tuple, and so keeps it alive. */
     return to_integer(arguments[ARGUMENT_PARTITION_COUNT], &send->partition_count);
 }
 

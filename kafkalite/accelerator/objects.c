@@ -145,3 +145,21 @@ bool read_shared_word(Commit *commit, PyObject *view, int64_t *number)
     PyObject *value = own(commit, PySequence_GetItem(view, 0));
     return to_integer(value, number);
 }
+
+struct Slots slots = {ATTRIBUTES(DEFINE_SLOT)};
+
+/* Find a slot among those that a class defines, and remember its place. Returns false if there is none. */
+bool locate_slot(PyTypeObject *type, Slot *slot)
+{
+    const PyMemberDef *member = PyType_GetSlot(type, Py_tp_members);
+    for (; member != NULL && member->name != NULL; member++) {
+        if (member->type == T_OBJECT_EX && strcmp(member->name, slot->name) == 0) {
+            Py_INCREF((PyObject *)type);
+            Py_XDECREF((PyObject *)slot->type); /* A class refers to itself, so this never frees it. */
+            slot->type = type;
+            slot->offset = member->offset;
+            return true;
+        }
+    }
+    return false;
+}

@@ -122,6 +122,8 @@ class OffsetOwner(Protocol):
 class _Batches:
     """The records of a transaction, in batches by topic and partition, in order."""
 
+    __slots__ = ("_first_log_ids", "all", "batch_size", "builders", "bytes", "forks", "max_unlocked_bytes")
+
     def __init__(self, batch_size: int) -> None:
         self.all: list[tuple[PendingBatch, TopicEncoder[Any, Any], int | None]] = []
         """Each batch, with its topic's encoder, and the offset that its first record is expected to get, if any."""

@@ -379,7 +379,7 @@ def test_c_uses_exactly_the_listed_attributes() -> None:
     # module.c only imports from other packages.
     code = "".join(code_of(path.name) for path in SOURCES.glob("*.c") if path.name != "module.c")
 
-    assert set(re.findall(r"\bNAME\((\w+),\s+(\w+)\)", code)) == listed_attributes()
+    assert set(re.findall(r"\b(?:NAME|SLOT)\((\w+),\s+(\w+)\)", code)) == listed_attributes()
     assert re.findall(r"PyObject_(?:\w+AttrString|CallMethod)\b", code) == []
 
 
