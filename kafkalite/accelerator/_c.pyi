@@ -108,6 +108,10 @@ def get_record(
 
 # Sends
 
+# These return a faster `serde.serialize`: for a `StrSerde`, and for a `TypedSerde` of JSON with the type `Any`.
+def str_serializer(serde: object, /) -> Callable[[Any], bytes]: ...
+def json_serializer(serde: object, /) -> Callable[[Any], bytes]: ...
+
 # Adds a plain record to an open batch of a `BatchBuilder`, and returns its `Delivery`. The caller checks the formats.
 def add_record(builder: object, partition_count: int, value: bytes | None, key: bytes | None, /) -> Any: ...
 

@@ -206,3 +206,4 @@ extern PyMethodDef linux_functions[];
 extern PyMethodDef operation_functions[];
 extern PyMethodDef positions_functions[];
 extern PyMethodDef record_functions[];
+extern PyMethodDef serializer_functions[];

@@ -79,6 +79,12 @@
     X(TopicState, name) \
     X(TopicState, settings) \
     X(settings, key_index) \
+    /* formats/serde */ \
+    X(StrSerde, serialize) \
+    X(TypedSerde, _check_nulls) \
+    X(TypedSerde, _codecs) \
+    X(TypedSerde, _raise_failed_write) \
+    X(TypedSerde, serialize) \
     /* system/locks.py */ \
     X(ProcessLock, is_closed) \
     X(ProcessLock, is_held) \
@@ -183,6 +189,11 @@ enum {
     PENDING_HEADERS = 3,
     PENDING_TOKEN = 4,
     PENDING_ITEMS = 5,
+};
+
+/* An item of TypedSerde._codecs. */
+enum {
+    CONVERTER_ENCODE = 0,
 };
 
 /* A header of a record. */

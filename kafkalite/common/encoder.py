@@ -38,7 +38,7 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, recorded, serialize_column
-from kafkalite.formats.serde.spec import without_optional
+from kafkalite.formats.serde.spec import serializer_of, without_optional
 from kafkalite.log import plural
 from kafkalite.model import Headers, Raw
 from kafkalite.scalars import plain
@@ -183,9 +183,9 @@ class TopicEncoder(Generic[K, V]):
         self.is_intercepted = not state.name.startswith("_")
         """Whether interceptors may add headers. As in Kafka, a leading underscore marks an internal topic."""
 
-        self.serialize_key = without_optional(key).serialize
+        self.serialize_key = serializer_of(without_optional(key))
         """Serializes a key that is not None."""
-        self.serialize_value = value.serialize
+        self.serialize_value = serializer_of(value)
         self.takes_bytes_as_key = key.is_identity
         self.takes_bytes = value.is_identity
         self.key_serde = key

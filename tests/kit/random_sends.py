@@ -8,6 +8,8 @@ from kafkalite import accelerator
 from kafkalite.config import MIB
 from tests.kit.random_commits import ODD_HEADERS, Workload, trace
 
+ODD_JSON_VALUES: list[Any] = [None, [None], [float("nan")], [1j], ["\ud800"], "null", "\0", 2**70, 1.5, True, b"", ()]
+
 
 class SendWorkload(Workload):
     """Each operation sends many records to two topics, through a producer or in a transaction."""
@@ -23,8 +25,8 @@ class SendWorkload(Workload):
         key = self.random.choice([self.key(), self.key(), None])
         value = bytes(padding) if padding else self.mostly(self.value(), "text", bytearray(3))
         if topic.name == "typed":
-            key = self.mostly(repr(key), None, "\ud800", 7)
-            value = self.mostly({"number": self.random.random()}, None, [None], [float("nan")])
+            key = self.mostly(repr(key), None, "\ud800", 7, "", "é\0")
+            value = self.mostly({"number": self.random.random()}, *ODD_JSON_VALUES)
 
         unusual_options: list[dict[str, Any]] = [
             {"partition": self.random.randrange(3)},

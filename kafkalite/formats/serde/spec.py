@@ -12,11 +12,11 @@ serdes of other modules (Avro, Protobuf) need no entry here.
 """
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import Annotated, Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
 
-from kafkalite import interrupts
+from kafkalite import accelerator, interrupts
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError, text_of
 from kafkalite.formats.serde.base import BatchSerde, Immutable, Serde, brief, failed_read, failed_write, type_name
 from kafkalite.formats.serde.hints import TypeForm, expand, is_union, unwrap
@@ -173,6 +173,16 @@ def lossless_type(serde: BatchSerde[Any]) -> type | None:
     if isinstance(serde, IntSerde):
         return int
     return bytes if serde.is_identity else None
+
+
+def serializer_of(serde: BatchSerde[T]) -> Callable[[T], bytes | None]:
+    """Return `serde.serialize`, or the accelerator's version of it."""
+    if accelerator.is_enabled:
+        if isinstance(serde, StrSerde):
+            return accelerator.c.str_serializer(serde)
+        if isinstance(serde, TypedSerde) and serde.tp is Any and serde.format == "json":
+            return accelerator.c.json_serializer(serde)
+    return serde.serialize
 
 
 def without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from operator import eq
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, NoReturn, TypeVar, get_args, get_origin
 
 from kafkalite import interrupts
 from kafkalite.errors import ConfigError
@@ -165,6 +165,22 @@ class TypedSerde(Immutable, Generic[T]):
         if not is_exact and not self.validates:
             self._check_reads_back(codec, value, data)
         return data
+
+    def _raise_failed_write(self, value: T, error: Exception) -> NoReturn:
+        """Raise what `serialize` raises if encoding fails. The accelerator calls this, and so encodes only once."""
+        try:
+            raise error  # `reraise` needs to see in the traceback which module has caught the error.
+        except Exception:  # noqa: BLE001  (it is the cause of the new error)
+            interrupts.reraise()
+            raise failed_write(value, self.name, error) from error
+
+    def _check_nulls(self, value: T, data: bytes) -> None:
+        """Check JSON that contains a null, as `serialize` does. The accelerator calls this after it has encoded."""
+        try:
+            _refuse_nulls(self._codecs[0], [value], [data])
+        except Exception as error:
+            interrupts.reraise()
+            raise failed_write(value, self.name, str(error)) from error
 
     def deserialize(self, data: bytes | None, /) -> T:
         """Decode and validate; raises `DeserializationError` for a null, and for values of another type."""

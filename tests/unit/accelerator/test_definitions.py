@@ -20,6 +20,8 @@ from kafkalite.backend import Fetched
 from kafkalite.common.operation import NO_RECORD, Append, Expectation, Operation, Prepared
 from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.native import Columns
+from kafkalite.formats.serde.plain import StrSerde
+from kafkalite.formats.serde.typed import Converter, TypedSerde
 from kafkalite.local.read import table
 from kafkalite.storage import catalog, commit, flush
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, producers, reader_table, reader_tables
@@ -290,6 +292,7 @@ def test_every_tuple_index_matches_python(store: Store, topic: Topic[Any, Any]) 
         **indexes_of("COLUMN", Columns._fields),
         **indexes_of("VIEW", ["words", *reader_table.Layout._fields]),
         **indexes_of("BUILDER", BuilderObjects._fields),
+        "CONVERTER_ENCODE": Converter._fields.index("encode"),
         "PENDING_VALUE": delivery._VALUE,
         "PENDING_KEY": delivery._KEY,
         "PENDING_TIMESTAMP": delivery._TIMESTAMP,
@@ -362,6 +365,8 @@ def test_every_attribute_exists_on_its_owner(store: Store, topic: Topic[Any, Any
         "TopicEncoder": dir(topic._encoder),
         "TopicState": dir(topic._encoder.state),
         "settings": list(topic._encoder.state.settings),
+        "StrSerde": dir(StrSerde),
+        "TypedSerde": dir(TypedSerde),
         "ProcessLock": dir(engine.locks.write),
         "clock": dir(clock),
         "disk": dir(disk),
