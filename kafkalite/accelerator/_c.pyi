@@ -120,6 +120,9 @@ def add_to_transaction(
     builder: object, partition_count: int, value: bytes | None, key: bytes | None, views: object, batches: object, /
 ) -> Any: ...
 
+# Returns the native payload of the first `count` of `PendingBatch.rows`, and their first and greatest timestamp.
+def pack_rows(rows: list[Any], count: int, /) -> tuple[bytes, int, int] | None: ...
+
 # Commits
 
 # `Committer._append_in_python`, for all of these operations. Returns None if it declines any of them.

@@ -204,6 +204,7 @@ extern PyMethodDef kafka_v2_functions[];
 extern PyMethodDef key_reader_functions[];
 extern PyMethodDef linux_functions[];
 extern PyMethodDef operation_functions[];
+extern PyMethodDef packer_functions[];
 extern PyMethodDef positions_functions[];
 extern PyMethodDef record_functions[];
 extern PyMethodDef serializer_functions[];

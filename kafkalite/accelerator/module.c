@@ -190,6 +190,7 @@ PyMODINIT_FUNC PyInit__c(void)
         kafka_v2_functions,     operation_functions,  record_functions,  flush_functions,
         positions_functions,    linux_functions,      decoder_functions, frame_reader_functions,
         index_reader_functions, key_reader_functions, builder_functions, serializer_functions,
+        packer_functions,
     };
     for (size_t index = 0; index < sizeof tables / sizeof *tables; index++) {
         if (PyModule_AddFunctions(module, tables[index]) < 0) {

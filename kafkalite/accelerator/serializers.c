@@ -17,7 +17,8 @@ static PyObject *serialize_str(PyObject *serde, PyObject *value)
     return CALL_METHOD(serde, NAME(StrSerde, serialize), value);
 }
 
-/* Return whether a bytes object contains "null". It may also say so if there is a zero byte, which is not valid JSON. */
+/* Return whether a bytes object contains "null". It may also say so if there is a zero byte, which is not valid JSON.
+ */
 static bool may_contain_null(PyObject *data)
 {
     const char *text = PyBytes_AsString(data);
@@ -55,7 +56,8 @@ static PyObject *encode_function(PyObject *serde)
 /* TypedSerde.serialize, for JSON of any type. Returns a new reference, or NULL on error. */
 static PyObject *serialize_json(PyObject *serde, PyObject *value)
 {
-    bool is_usual = PyDict_CheckExact(value) || PyList_CheckExact(value) || PyUnicode_CheckExact(value) || PyLong_CheckExact(value);
+    bool is_usual =
+        PyDict_CheckExact(value) || PyList_CheckExact(value) || PyUnicode_CheckExact(value) || PyLong_CheckExact(value);
     PyObject *encode = is_usual ? encode_function(serde) : NULL;
     if (encode == NULL) {
         return CALL_METHOD(serde, NAME(TypedSerde, serialize), value);

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
+from kafkalite import accelerator
 from kafkalite.common import calls, interception
 from kafkalite.common.operation import NO_RECORD, Expectation
 from kafkalite.common.scheduled import new_id
@@ -32,7 +33,7 @@ from kafkalite.errors import (
     SerializationError,
     UnknownPartitionError,
 )
-from kafkalite.formats.records import compression, native
+from kafkalite.formats.records import compression, envelope, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME, MAX_BATCH_RECORDS, SealedBatch
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
@@ -466,6 +467,22 @@ class TopicEncoder(Generic[K, V]):
             attributes=attributes,
             append_time_ms=append_time_ms,
         )
+
+    def try_seal_rows(self, rows: list[Any], count: int, codec: int) -> SealedBatch | None:
+        """Like `seal`, for the first rows of a `PendingBatch`. Return None if the accelerator cannot pack them."""
+        settings, _, attributes, topic_codec = self._plan
+        if topic_codec is not None:
+            codec = topic_codec
+
+        # Compression has limits that `seal` applies.
+        if not accelerator.is_enabled or settings is not self.state.settings or attributes & LOG_APPEND_TIME or codec:
+            return None
+        packed = accelerator.c.pack_rows(rows, count)
+        if packed is None:
+            return None
+
+        payload, base_timestamp, max_timestamp = packed
+        return envelope.seal(payload, count, base_timestamp, max_timestamp, attributes)
 
     def seal_one(self, value: Raw, key: Raw, timestamp_ms: int, headers: HeaderTuple | None, codec: int) -> SealedBatch:
         """Like `seal`, for one record with a valid timestamp."""

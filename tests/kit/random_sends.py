@@ -1,11 +1,13 @@
 """Random programs of sends, for `random_commits.trace`, which runs them with and without the C module."""
 
+import itertools
 from pathlib import Path
 from typing import Any
 
 import kafkalite
 from kafkalite import accelerator
 from kafkalite.config import MIB
+from kafkalite.formats.records import native
 from tests.kit.random_commits import ODD_HEADERS, Workload, trace
 
 ODD_JSON_VALUES: list[Any] = [None, [None], [float("nan")], [1j], ["\ud800"], "null", "\0", 2**70, 1.5, True, b"", ()]
@@ -92,8 +94,28 @@ def outcome_of(result: object) -> object:
     return result
 
 
+def compare_packing() -> None:
+    """Assert that C packs rows as Python does, around each size at which MessagePack's encoding changes."""
+    small_batches = itertools.product([2, 15, 16], [0, 255, 256, 65_535, 65_536], [None, b""], [0, 1, 127])
+    large_batches = [(65_535, 1, b"key", 1), (65_536, 1, b"key", 1)]
+    base_ms = 1000
+
+    for count, size, key, delta in [*small_batches, *large_batches]:
+        null_row = [None, None, base_ms, None, 0]
+        rows: list[Any] = [*null_row, bytes(size), key, base_ms + delta, None, 0, *null_row * count]
+        expected = native.encode(
+            [None, bytes(size)] + [None] * (count - 2),
+            keys=None if key is None else [None, key] + [None] * (count - 2),
+            base_timestamp=base_ms,
+            timestamp_deltas=[0, delta] + [0] * (count - 2),
+        )
+        assert accelerator.c.pack_rows(rows, count) == (expected.payload, base_ms, expected.max_timestamp)
+
+
 def compare(path: Path, seed: int, count: int) -> None:
     """Assert that `count` operations do the same with and without C, and that C has accepted and declined many."""
+    compare_packing()
+
     accepted_before, declined_before = accelerator.c.counts()["sends"]
     python_trace = trace(path.with_stem("python"), seed, count, "none", with_c=False, workload_type=SendWorkload)
     assert accelerator.c.counts()["sends"] == (accepted_before, declined_before)

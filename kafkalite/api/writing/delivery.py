@@ -24,6 +24,7 @@ from kafkalite.common.send_owners import SendOwner
 from kafkalite.common.topic_state import TopicState
 from kafkalite.common.unstored_sends import unstored_sends
 from kafkalite.errors import KafkaTimeoutError
+from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import NO_HEADERS
 from kafkalite.habits import AnswersHabits
 from kafkalite.log import rarely
@@ -361,14 +362,19 @@ class PendingBatch:
         """Encode a sealed batch. Return the result, and also keep it in `append`.
 
         `codec` is the compression, unless the topic specifies one. With `expected_end`, the commit fails unless the
-        partition ends at that offset. The encoder's `seal` and `seal_one` build the batch in its stored format.
+        partition ends at that offset. The encoder builds the batch in its stored format.
         """
-        if self.count == 1 and self.columns is None and not self.is_scheduled:
-            # A single record is faster to encode without building columns.
-            value, key, timestamp_ms, headers = self.rows[:_TOKEN]
-            encoded_batch = encoder.seal_one(value, key, timestamp_ms, headers, codec)
-            self.append = Append(self.log_id, encoded_batch, self.topic, expected_end)
-            return self.append
+        if self.columns is None and not self.is_scheduled:
+            # Rows are faster to encode without building columns.
+            encoded_batch: SealedBatch | None
+            if self.count == 1:
+                value, key, timestamp_ms, headers = self.rows[:_TOKEN]
+                encoded_batch = encoder.seal_one(value, key, timestamp_ms, headers, codec)
+            else:
+                encoded_batch = encoder.try_seal_rows(self.rows, self.count, codec)
+            if encoded_batch is not None:
+                self.append = Append(self.log_id, encoded_batch, self.topic, expected_end)
+                return self.append
 
         columns = self.sealed_columns()
         schedule_ids: Sequence[bytes] = ()

@@ -48,6 +48,21 @@ def test_no_record_is_added_while_a_transaction_relies_on_its_batches(
     assert racing_deliveries == [None]
 
 
+@pytest.mark.parametrize(
+    "row",
+    [
+        [b"", None, 999, None, 1],
+        [b"", None, 1128, None, 1],
+        [b"", None, 2**63, None, 1],
+        [b"", None, 1000, (("name", b""),), 1],
+        [bytearray(), None, 1000, None, 1],
+        [b""],
+    ],
+)
+def test_python_packs_unusual_rows(row: list[Any]) -> None:
+    assert accelerator.c.pack_rows([b"", None, 1000, None, 0, *row], 2) is None
+
+
 @pytest.fixture
 def serialize(store: Store) -> Callable[[Any], object]:
     serialize = store.topic("t", value=JSON)._encoder.serialize_value
