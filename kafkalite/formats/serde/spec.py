@@ -175,7 +175,7 @@ def lossless_type(serde: BatchSerde[Any]) -> type | None:
     return bytes if serde.is_identity else None
 
 
-def serializer_of(serde: BatchSerde[T]) -> Callable[[T], bytes | None]:
+def serializer_of(serde: BatchSerde[Any]) -> Callable[[Any], bytes | None]:
     """Return `serde.serialize`, or the accelerator's version of it."""
     if accelerator.is_enabled:
         if isinstance(serde, StrSerde):
