@@ -24,7 +24,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 SMALL_BATCH_BYTES: Final = 64 * KIB
-"""The `batch_size` where larger batches save no flushes: on a connection, and with very many partitions."""
+"""The `batch_size` on a connection, with very many partitions, and with a small `retention_bytes`."""
 INT32_MAX: Final = 2**31 - 1
 MAX_DELAY_MS: Final = 365 * 24 * 3_600_000
 INT64_MAX: Final = 2**63 - 1
@@ -326,8 +326,8 @@ _ROWS: Final = (
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 256 * KIB, (0, GIB // 2),
             "Size at which a batch is full and is committed immediately. The default over `kafka://` is 65536. It is "
-            "reduced, but not below that, if a batch for each of a topic's partitions would exceed half of "
-            "buffer_memory."),
+            "reduced, but not below that, to an eighth of a topic's retention_bytes, and so that a batch for each of "
+            "its partitions fits in half of buffer_memory."),
     Setting("producer", "buffer_memory", int, 32 * MIB, (1, 1024 * GIB),
             "Total size of uncommitted records at which send() blocks, for up to max_block_ms."),
     Setting("producer", "max_block_ms", int, 60_000, (0, INT64_MAX),

@@ -173,7 +173,7 @@ static bool reserve_room(const Send *send, PyObject *batch)
         return false;
     }
     int64_t full_bytes;
-    if (!to_integer(builder_object(send, BUILDER_FULL_BYTES), &full_bytes)) {
+    if (!read_size(send->builder, SLOT(BatchBuilder, full_bytes), &full_bytes)) {
         return false;
     }
     int64_t batch_bytes;

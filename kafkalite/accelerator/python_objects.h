@@ -44,6 +44,7 @@
     /* api/writing/builder.py */ \
     X(BatchBuilder, _sticky_partition) \
     X(BatchBuilder, fixed) \
+    X(BatchBuilder, full_bytes) \
     /* api/writing/delivery.py */ \
     X(Delivery, _pending) \
     X(Delivery, _token) \
@@ -174,11 +175,10 @@ enum {
 enum {
     BUILDER_TOPIC = 0,
     BUILDER_OPEN = 1,
-    BUILDER_FULL_BYTES = 2,
-    BUILDER_RECORD_OVERHEAD = 3,
-    BUILDER_DELIVERY_TYPE = 4,
-    BUILDER_TOKENS = 5,
-    BUILDER_CLOCK = 6,
+    BUILDER_RECORD_OVERHEAD = 2,
+    BUILDER_DELIVERY_TYPE = 3,
+    BUILDER_TOKENS = 4,
+    BUILDER_CLOCK = 5,
 };
 
 /* A record's entries in PendingBatch.rows. */

@@ -50,7 +50,7 @@ from kafkalite.api.writing.delivery import (
 )
 from kafkalite.common import calls, enclosing
 from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.encoder import TopicEncoder, header_tuple
+from kafkalite.common.encoder import header_tuple
 from kafkalite.common.interception import send_hooks
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import new_id
@@ -473,7 +473,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         with self._queue.lock:
             builder = self._builders.get(encoder.state)
             if builder is None:
-                builder = self._builders.add(encoder.state, self._new_builder(encoder))
+                new_builder = BatchBuilder(encoder, self._full_bytes_for(encoder.state), RECORD_OVERHEAD)
+                builder = self._builders.add(encoder.state, new_builder)
 
             # Limit the caches: a program may create a handle, or even a topic, for each record.
             if len(self._targets) >= MAX_TARGETS:
@@ -485,13 +486,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._targets[topic] = target
         return target
 
-    def _new_builder(self, encoder: TopicEncoder[Any, Any]) -> BatchBuilder:
-        """Create a topic's builder. The caller must hold `_queue.lock`."""
+    def _full_bytes_for(self, topic: TopicState) -> int:
+        """Return the size at which a batch of this topic is full."""
         # `buffer_memory` is checked only when a batch opens or fills, so the open batches need room to grow.
-        bytes_per_partition = self.settings["buffer_memory"] // 2 // encoder.state.partition_count
+        bytes_per_partition = self.settings["buffer_memory"] // 2 // topic.partition_count
         full_bytes = min(self._full_batch_bytes, max(bytes_per_partition, SMALL_BATCH_BYTES))
-        self._max_full_bytes = max(self._max_full_bytes, full_bytes)
-        return BatchBuilder(encoder, full_bytes, RECORD_OVERHEAD)
+        return topic.limit_batch_bytes(full_bytes)
 
     def _forget_topics(self) -> None:
         """Make the next send check whether the store is writable."""
@@ -541,6 +541,10 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
             # Arrange the commit first, so that an interrupt cannot leave an open batch that nobody commits.
             self._hooks.on_open()
+
+            # The topic may have been altered since its last batch.
+            builder.full_bytes = self._full_bytes_for(builder.topic)
+            self._max_full_bytes = max(self._max_full_bytes, builder.full_bytes)
 
             expires = clock.monotonic() + self._delivery_timeout
             batch = PendingBatch(self._queue, partial(self._deliver, builder), builder.topic, partition, expires)
@@ -784,7 +788,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
                 if earlier_batch is not None:
                     self._seal_locked(builder, earlier_batch)
 
-                for batch_columns in partition_columns.split(builder.full_bytes):
+                for batch_columns in partition_columns.split(self._full_bytes_for(builder.topic)):
                     batch = PendingBatch(self._queue, deliver, builder.topic, chosen_partition, expires)
                     batch.seal(batch_columns)
                     batch.is_scheduled = bool(due_ms)

@@ -600,6 +600,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         Raises:
             StoreBusyError: Another process held a store lock for longer than `timeout`.
+            OutcomeUnknownError: Another process's flush took longer than `timeout`. Call this again.
             StoreFailedError: The flush failed. Recent records may not be on disk.
             UnsupportedError: The store is an Apache Kafka cluster.
         """

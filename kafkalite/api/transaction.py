@@ -144,7 +144,7 @@ class _Batches:
         builder = self.builders.get(encoder.state)
         if builder is None:
             # The upper limit saves `send` from also counting the records.
-            full_bytes = min(self.batch_size, MAX_BATCH_RECORDS * RECORD_OVERHEAD)
+            full_bytes = min(encoder.state.limit_batch_bytes(self.batch_size), MAX_BATCH_RECORDS * RECORD_OVERHEAD)
             builder = BatchBuilder(encoder, full_bytes, RECORD_OVERHEAD)
             self.builders[encoder.state] = builder
         return builder
@@ -202,7 +202,7 @@ class _Batches:
         for partition, columns in parts:
             if builder := self.builders.get(encoder.state):
                 builder.close_partition(partition)
-            for batch_columns in columns.split(self.batch_size):
+            for batch_columns in columns.split(encoder.state.limit_batch_bytes(self.batch_size)):
                 batch = self._new_batch(encoder, partition, log_ids, expected_offset)
                 batch.is_scheduled = bool(due_ms)
                 batch.columns = batch_columns
@@ -800,7 +800,8 @@ class Transaction(metaclass=AnswersHabits):
             size += HEADER_OVERHEAD * header_count(columns.headers or ())
             log_ids = encoder.state.log_ids
             parts = encoder.by_partition(columns, partition) if columns.values else []
-            batch_count = sum(len(part.split(self._batches.batch_size)) for _, part in parts)
+            batch_bytes = encoder.state.limit_batch_bytes(self._batches.batch_size)
+            batch_count = sum(len(part.split(batch_bytes)) for _, part in parts)
             self._check_size(size + batch_count * MAX_OVERHEAD)
 
             if not parts:

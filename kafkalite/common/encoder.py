@@ -535,7 +535,7 @@ class TopicEncoder(Generic[K, V]):
 
         batches = []
         for number, partition_columns in self.by_partition(columns, partition):
-            for batch_columns in partition_columns.split(BATCH_BYTES):
+            for batch_columns in partition_columns.split(self.state.limit_batch_bytes(BATCH_BYTES)):
                 batch = self.seal(batch_columns)
                 batches.append((number, batch, batch_columns.schedule_ids))
         return batches, columns.keys
@@ -550,7 +550,7 @@ class TopicEncoder(Generic[K, V]):
         if not (self.takes_bytes and 0 < count <= JOINED_VALUES and type(values[0]) is bytes):
             return None
 
-        max_bytes = min(self.state.max_record_bytes, BATCH_BYTES)
+        max_bytes = min(self.state.max_record_bytes, self.state.limit_batch_bytes(BATCH_BYTES))
         estimated_bytes = len(values[0]) * count
         if estimated_bytes > max_bytes:
             # The values probably do not fit, and copying them to find out would be slow.

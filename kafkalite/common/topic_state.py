@@ -35,6 +35,7 @@ _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _TOPIC_ID_SIZE: Final = 16
 _LOG_ID_END: Final = 2**32
 _MIN_STATES_TO_PRUNE: Final = 16
+_MIN_RETAINED_BATCHES: Final = 8
 TRANSACTIONS_ADVICE: Final = (
     "first rewrite its records with kafkalite.repartition(); once indexed, it refuses such transactions. Or, to erase "
     "a key from a compacted topic, append the value None with that key, and call store.compact(purge=True)"
@@ -147,6 +148,13 @@ class TopicState:
         """Whether the topic has a key index whose size `retention_bytes` limits."""
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
         self.log_ids = log_ids_of(self.extents)
+
+    def limit_batch_bytes(self, batch_bytes: int) -> int:
+        """Reduce the size of a batch to suit `retention_bytes`, which a partition exceeds by up to one batch."""
+        retention_bytes: int = self.settings["retention_bytes"]
+        if retention_bytes < 0:
+            return batch_bytes
+        return min(batch_bytes, max(retention_bytes // _MIN_RETAINED_BATCHES, config.SMALL_BATCH_BYTES))
 
     @property
     def tunes_compaction(self) -> bool:

@@ -20,7 +20,6 @@ class BuilderObjects(NamedTuple):
 
     topic: TopicState
     open: dict[int, PendingBatch]
-    full_bytes: int
     record_overhead: int
     delivery_type: type = Delivery
     tokens: Iterator[int] = tokens
@@ -42,7 +41,7 @@ class BatchBuilder:
         self.scheduled: dict[int, PendingBatch] = {}
         """By partition, the open batch of scheduled records."""
         self._sticky_partition: int | None = None
-        self.fixed = BuilderObjects(self.topic, self.open, full_bytes, record_overhead)
+        self.fixed = BuilderObjects(self.topic, self.open, record_overhead)
 
     def sticky_partition(self) -> int:
         """Return the partition for records without a key, which is the same until its batch is closed (KIP-480)."""

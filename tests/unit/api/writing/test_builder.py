@@ -1,6 +1,7 @@
 """What producers and transactions have in common when they add records to batches."""
 
 import asyncio
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -97,3 +98,26 @@ def test_the_open_batches_of_many_partitions_fit_in_buffer_memory(store: Store) 
         pending_bytes = sum(len(value) for delivery in deliveries if not delivery.done())
 
     assert pending_bytes <= MIB
+
+
+@pytest.mark.parametrize("method", ["send", "send_many", "tx.send", "tx.send_many", "append_many"])
+def test_a_large_write_does_not_defeat_a_small_retention_bytes(store: Store, method: str) -> None:
+    """Retention removes only whole batches, so large ones in many partitions would fill a bounded store for good."""
+    topic = store.topic("t")
+    values = [bytes(KIB)] * 240
+
+    with store.producer() as producer:
+        producer.send(topic, b"before the limit").result()
+        topic.alter(retention_bytes=25 * KIB)
+        if method == "append_many":
+            topic.append_many(values)
+        else:
+            with store.transaction() if method.startswith("tx") else nullcontext(producer) as sender:
+                if method.endswith("many"):
+                    sender.send_many(topic, values)
+                else:
+                    for value in values:
+                        sender.send(topic, value)
+    store.compact()
+
+    assert len(list(topic.read())) <= 25 + 64
