@@ -266,6 +266,7 @@ class Outcome(NamedTuple):
 
 def play(steps: Sequence[Step], world: World, directory: Path) -> Outcome:
     """In this process, or step by step in several that have the store open all the while."""
+    directory.mkdir(parents=True, exist_ok=True)
     if world.processes > 1:
         return _play_in_turns(steps, world, directory)
     with Actor(world.target(directory), world) as actor:

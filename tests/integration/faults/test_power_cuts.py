@@ -334,18 +334,16 @@ def test_canary_a_disk_that_loses_directory_entries_loses_the_store(workshop: Pa
 
 
 @pytest.mark.full
-def test_canary_each_directory_above_the_store_needs_its_flush(workshop: Path) -> None:
-    recording = told("durability", "a/b/s", "commit", workshop)
-    for name in ("", "a", "a/b"):
-        lost, torn, wrong = judged(
-            recording,
-            workshop,
-            lambda change, name=name: change.kind == "flush directory" and change.name == name,
-            torn_fates=0,
-        )
-        assert lost > 0, name
-        assert torn == 0, name
-        assert wrong == 0, name
+def test_canary_the_directory_above_the_store_needs_its_flush(workshop: Path) -> None:
+    recording = told("durability", "s", "commit", workshop)
+
+    lost, torn, wrong = judged(
+        recording, workshop, lambda change: change.kind == "flush directory" and change.name == "", torn_fates=0
+    )
+
+    assert lost > 0
+    assert torn == 0
+    assert wrong == 0
 
 
 @pytest.mark.full

@@ -31,6 +31,7 @@ def _find_problems(
     yield from _find_purged_values(path.parent, durable_events)
 
     must_exist = history.StoreCreated() in durable_events
+    path.parent.mkdir(parents=True, exist_ok=True)
     with kafkalite.connect(path, create=not must_exist) as store:
         yield from Comparison(store, events, durable_events).find_problems()
         store.topic("afterward").append(b"the store accepts writes")

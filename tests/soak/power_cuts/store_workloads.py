@@ -259,6 +259,7 @@ class Application:
 
     @contextlib.contextmanager
     def _connect(self, rng: random.Random) -> Iterator[Client]:
+        self._path.parent.mkdir(parents=True, exist_ok=True)  # Like a user, this does not flush the new names.
         with kafkalite.connect(self._path, durability=self._options.durability, segment_bytes=SEGMENT_BYTES) as store:
             yield Client(store, self._life, rng)
 
