@@ -143,6 +143,7 @@ class FaceMachine(StoreMachine):
     def use_the_handle_of_a_deleted_topic(self, row: Row) -> None:
         """Even when there is a new one of the same name."""
         topic = next(topic for model, topic in self.kept if all(model is not known for known in self.topics.values()))
+        self._expect_write(topic.name)
         with pytest.raises(UnknownTopicError):
             topic.append(row[0], partition=0)
         with pytest.raises(UnknownTopicError):
@@ -310,7 +311,7 @@ class FaceMachine(StoreMachine):
         logs = self.topics[topic.name].partitions
         start = self._form(data, logs, ["earliest", "latest"])
         until = None if follow else self._form(data, logs, ["earliest", "latest", "end"])
-        starts = offsets_of(start, logs, lambda partition: len(logs[partition]))
+        starts = offsets_of(start, logs, lambda _: 0)
         ends = offsets_of(until, logs, lambda partition: len(logs[partition]))
         expected_rows = {p: logs[p][starts[p] : ends[p]] for p in starts}
         count = sum(map(len, expected_rows.values()))
