@@ -216,7 +216,7 @@ class Image:
             if block.is_sealed:
                 return
 
-            place.run.mkdir()
+            place.run.mkdir(parents=True)
             place.session.touch()
             block = block._replace(session=disk.changed_ns(place.session))
             for generation in (block.generation - 1, block.generation):
