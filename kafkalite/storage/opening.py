@@ -770,7 +770,17 @@ def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bo
     is_replica = block.copy != 0
     if is_replica:
         return True
-    return _has_last_commit(place, block, JournalEnd(*end)) and not _is_journal_ahead(place, block, *end)
+    if _has_last_commit(place, block, JournalEnd(*end)):
+        return not _is_journal_ahead(place, block, *end)
+
+    if not disk.exists(place.session):
+        # The store was closed, and has lost its seal (see `_is_copy`). A rebuild would take the damaged commits for a
+        # torn write, and drop them in silence.
+        raise CorruptRecordError(
+            f"a superblock and the last commit of {place.path} are damaged: restore a backup, or keep the intact "
+            "records with `kafkalite repair`"
+        )
+    return False
 
 
 def _has_last_commit(place: Place, block: Superblock, end: JournalEnd) -> bool:

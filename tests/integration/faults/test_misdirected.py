@@ -19,6 +19,7 @@ import kafkalite
 from kafkalite import KafkaliteError, accelerator
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import frame, superblock
+from kafkalite.storage.journal.place import resolve
 from tests.kit import damage, small_store
 from tests.kit.damage import PAGE, SECTOR, Damage
 from tests.kit.forked_child import ForkedChild
@@ -206,6 +207,21 @@ def test_a_block_of_the_superblock(path: Path, tmp_path: Path, unit: int) -> Non
             said = apart()
             assert said.startswith(("right", "error: CorruptRecordError", "error: NotAStoreError")), (name, hit, said)
             LEDGER.fault(f"connect {path.name}", f"{file.name}:{hit}", f"{name} {unit}")
+
+
+def test_damage_to_the_seal_and_the_last_commit_is_an_error(path: Path) -> None:
+    """Without its seal the store looks as if it had crashed, but the index shows that the commit was complete."""
+    truth = small_store.make(path)
+    seal_start = state_of(path).generation % 2 * superblock.SLOT_SIZE
+    file, start = place_of(truth, truth.tails[-2])
+    damage.zero_block(resolve(path).file, seal_start)
+
+    with damage.overwrite(file, start, bytes(truth.tails[-1] - truth.tails[-2])):
+        for _ in range(2):
+            with pytest.raises(CorruptRecordError, match="last commit"):
+                kafkalite.connect(path).close()
+
+    assert use(truth) == "right"
 
 
 def use(truth: Truth) -> str:
