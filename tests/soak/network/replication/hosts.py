@@ -55,6 +55,7 @@ class Hosts:
 
     def create_store(self, **settings: Any) -> kafkalite.Store:
         """Create the store that the first host starts with."""
+        self.store("a").parent.mkdir(parents=True, exist_ok=True)
         store = kafkalite.connect(f"{self.store('a')}/", **settings)
         store.admin.add_user(LOGIN["sasl.username"], LOGIN["sasl.password"])
         return store
