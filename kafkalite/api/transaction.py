@@ -122,7 +122,16 @@ class OffsetOwner(Protocol):
 class _Batches:
     """The records of a transaction, in batches by topic and partition, in order."""
 
-    __slots__ = ("_first_log_ids", "all", "batch_size", "builders", "bytes", "forks", "max_unlocked_bytes")
+    __slots__ = (
+        "__weakref__",
+        "_first_log_ids",
+        "all",
+        "batch_size",
+        "builders",
+        "bytes",
+        "forks",
+        "max_unlocked_bytes",
+    )
 
     def __init__(self, batch_size: int) -> None:
         self.all: list[tuple[PendingBatch, TopicEncoder[Any, Any], int | None]] = []

@@ -94,6 +94,7 @@ def test_every_restored_store_is_a_prefix_with_all_that_was_reported(tmp_path: P
     lost_seconds = []
     reported_commits = 0
     path = tmp_path / "host" / "shop.klite"
+    path.parent.mkdir()
     with kafkalite.connect(path, segment_bytes=512 << 10) as store:
         store.topic("orders")
         store.topic("copies")

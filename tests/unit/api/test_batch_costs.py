@@ -12,7 +12,8 @@ import pytest
 
 from kafkalite import ConsumerGroup, Store, accelerator
 
-pytestmark = pytest.mark.store(durability="commit", flush_interval_ms=60_000)
+# In a directory store, the calls of a flush depend on how recently the directory has changed.
+pytestmark = pytest.mark.store("file", durability="commit", flush_interval_ms=60_000)
 
 BATCH_RECORDS = 100
 MAX_CALLS_TO_CONSUME = 180

@@ -252,6 +252,7 @@ class Killed(BaseException):
 def test_a_failure_at_each_request(tmp_path: Path, manual_clock: ManualClock, is_killed: bool) -> None:
     """A failure after the answer is a put that timed out, but was stored."""
     for failing in range(1000):
+        (tmp_path / str(failing)).mkdir()
         with kafkalite.connect(tmp_path / str(failing) / "shop.klite") as store:
             steps = _upload_with_failure(Site(store, store.path.parent), manual_clock, failing, is_killed=is_killed)
         shutil.rmtree(tmp_path / str(failing))

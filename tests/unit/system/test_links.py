@@ -81,6 +81,7 @@ def test_nothing_outside_changes(tmp_path: Path, store_name: str, plant: str) ->
     home = tmp_path / "home"
     before = contents(outside)
     path = home / store_name
+    template.mkdir()
     with kafkalite.connect(template / store_name, durability="none") as store:
         store.topic("t").append(b"x")
     shutil.copytree(template, home)

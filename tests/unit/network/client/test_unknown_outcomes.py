@@ -14,7 +14,6 @@ import kafkalite.aio
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, TopicPartition
 from kafkalite.backend import Commit
 from kafkalite.network.client.failure import client_code
-from kafkalite.network.client.kafka import member as member_module
 from kafkalite.network.client.kafka.cluster import AdminClient, ConsumerClient
 from kafkalite.network.client.kafka.share_consumer import ShareConsumer
 from kafkalite.network.client.native.commit import CommitWriter
@@ -203,7 +202,9 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
 def test_records_are_dropped_until_the_client_library_has_moved_back(client: kafkalite.Store) -> None:
     payments = client.topic("payments", value=int)
     not_started = KafkaTimeoutError("not started")
-    not_started.__cause__ = confluent_kafka.KafkaException(confluent_kafka.KafkaError(member_module._NOT_FETCHING[0]))
+    not_started.__cause__ = confluent_kafka.KafkaException(
+        confluent_kafka.KafkaError(confluent_kafka.KafkaError._STATE)
+    )
     with member(client) as group:
         assert len(list(group.records(until="end"))) == 3
         payments.append(40)
