@@ -51,6 +51,7 @@ def interrupted_creations(path: Path, **settings: Any) -> list[Path]:
     places = []
     for at in range(1, 100):
         place = path.parent / f"{at}" / path.name
+        place.parent.mkdir()
         places.append(place)
         try:
             with Fault(at, Killed):

@@ -88,6 +88,7 @@ def test_an_interruption_at_every_step(tmp_path: Path, name: str, interrupt: Cal
     path = tmp_path / "store" / name
     counts = []
     for step in itertools.count(1):
+        path.parent.mkdir()
         make(path)
         is_interrupted = interrupt(path, step)
         counts.append(verify(path))

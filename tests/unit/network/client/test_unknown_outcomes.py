@@ -199,17 +199,31 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
         assert [record.value for record in group.records(until="end")] == PAYMENTS
 
 
+def refused_seek(code: int) -> Mock:
+    error = KafkaTimeoutError("the partition is not being fetched")
+    error.__cause__ = confluent_kafka.KafkaException(confluent_kafka.KafkaError(code))
+    return Mock(side_effect=error)
+
+
+def test_a_stopped_partition_is_moved_back_without_a_seek(client: kafkalite.Store) -> None:
+    with member(client) as group:
+        list(group.records(until="end"))
+
+        with patch.object(ConsumerClient, "seek", refused_seek(confluent_kafka.KafkaError._STATE)):
+            group.seek(TopicPartition("payments", 0), 0)
+            client.topic("payments", value=int).append(40)
+            delivered = [record.value for record in group.records(until="end")]
+
+    assert delivered == [*PAYMENTS, 40]
+
+
 def test_records_are_dropped_until_the_client_library_has_moved_back(client: kafkalite.Store) -> None:
     payments = client.topic("payments", value=int)
-    not_started = KafkaTimeoutError("not started")
-    not_started.__cause__ = confluent_kafka.KafkaException(
-        confluent_kafka.KafkaError(confluent_kafka.KafkaError._STATE)
-    )
     with member(client) as group:
         assert len(list(group.records(until="end"))) == 3
         payments.append(40)
         assert [record.value for record in group.poll(timeout=TIMEOUT)] == [40]
-        with patch.object(ConsumerClient, "seek", Mock(side_effect=not_started)):
+        with patch.object(ConsumerClient, "seek", refused_seek(confluent_kafka.KafkaError._UNKNOWN_PARTITION)):
             group.seek(TopicPartition("payments", 0), 0)
             payments.append(50)
             assert group.poll(timeout=0.3) == []
