@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,13 @@ from tests.kit.ports import reserve_host_ports
 from tests.kit.replicas import MAX_OUTAGE_S, NAMES, Replicas
 
 WRITES_PER_STEP = 100
+FOLLOW_MOVED_HOSTS = {
+    # By default, librdkafka learns of a follower's new address only after five minutes.
+    "topic.metadata.refresh.interval.ms": int(METADATA_MAX_AGE * 1000 / 2),
+    # By default, it keeps only the bootstrap addresses once it has lost its connections, as it may in a failover.
+    "metadata.recovery.strategy": "none",
+}
+"""The settings that librdkafka needs to outlive all of its bootstrap addresses."""
 
 pytestmark = [pytest.mark.needs("etcd", "openssl"), pytest.mark.timeout(600)]
 
@@ -37,8 +44,9 @@ pytestmark = [pytest.mark.needs("etcd", "openssl"), pytest.mark.timeout(600)]
 class Load:
     """Two writers with default retries, each on its own topic. They know only the first addresses and certificate."""
 
-    def __init__(self, hosts: Replicas) -> None:
+    def __init__(self, hosts: Replicas, confluent_settings: Mapping[str, Any]) -> None:
         self._hosts = hosts
+        self._confluent_settings = confluent_settings
         self.tls = {"security.protocol": "SSL", "ssl.ca.location": str(hosts.directory / "cluster-certificate.pem")}
         self._acknowledged: dict[str, list[tuple[int, bytes]]] = {"confluent": [], "own": []}
         self._times: dict[str, list[float]] = {"confluent": [], "own": []}
@@ -69,7 +77,8 @@ class Load:
                 self._record("confluent", message.offset(), message.value())
 
         servers = self._hosts.url.removeprefix("kafka://")
-        producer = Producer({"bootstrap.servers": servers, "enable.idempotence": True, "log_level": 0, **self.tls})
+        settings = {"bootstrap.servers": servers, "enable.idempotence": True, "log_level": 0}
+        producer = Producer({**settings, **self.tls, **self._confluent_settings})
         for number in itertools.count():
             producer.produce("confluent", b"%d" % number, on_delivery=on_delivery)
             producer.poll(0)
@@ -89,9 +98,9 @@ class Load:
         """Wait until both writers have made progress, and print the longest pause of each since the last step."""
         end = time.monotonic() + MAX_OUTAGE_S
         before = {topic: len(times) for topic, times in self._times.items()}
-        while any(len(times) < before[topic] + WRITES_PER_STEP for topic, times in self._times.items()):
+        while behind := [topic for topic, times in self._times.items() if len(times) < before[topic] + WRITES_PER_STEP]:
             assert not self._failures
-            assert time.monotonic() < end, f"the writers are stuck after: {name}"
+            assert time.monotonic() < end, f"the writers {behind} are stuck after: {name}"
             time.sleep(0.05)
         pauses = []
         for topic, times in self._times.items():
@@ -129,7 +138,7 @@ def cluster(hosts: Replicas, *arguments: object) -> None:
 
 
 @contextlib.contextmanager
-def loaded(directory: Path) -> Iterator[tuple[Replicas, Load]]:
+def loaded(directory: Path, confluent_settings: Mapping[str, Any] | None = None) -> Iterator[tuple[Replicas, Load]]:
     hosts = Replicas(directory)
     hosts.secret = directory / "cluster.pem"
     cluster(hosts, "secret", hosts.secret)
@@ -137,7 +146,7 @@ def loaded(directory: Path) -> Iterator[tuple[Replicas, Load]]:
         stack.callback(hosts.stop)
         hosts.start()
         hosts.leader()
-        load = Load(hosts)
+        load = Load(hosts, confluent_settings or {})
         stack.callback(load.stop)
         load.step("start")
         yield hosts, load
@@ -161,7 +170,7 @@ def test_a_rolling_restart(tmp_path: Path) -> None:
 
 def test_each_host_is_replaced_at_a_new_address(tmp_path: Path) -> None:
     """In the end, none of the addresses is left that the clients were given."""
-    with loaded(tmp_path) as (hosts, load):
+    with loaded(tmp_path, FOLLOW_MOVED_HOSTS) as (hosts, load):
         first = hosts.peers
         left = set(NAMES)
         for number, (is_leader, is_dead) in enumerate([(True, False), (False, True), (True, True), (False, False)], 2):
