@@ -56,6 +56,7 @@ def test_writes_through_maps_survive_a_full_disk(tmp_path: Path, name: str, is_c
     """The shared page, the table of readers and a member's file are written again after their write-back."""
     volume = mount_small_disk(tmp_path / "volume", "btrfs", DISK_BYTES)
     if is_copy:
+        (tmp_path / "original").mkdir()
         create_store(tmp_path / "original" / name)
         shutil.copytree(tmp_path / "original", volume, dirs_exist_ok=True)
     else:

@@ -77,6 +77,7 @@ READ = "read [b'v']"
 def place(open_to_all: Path, request: pytest.FixtureRequest) -> Place:
     """A sealed store that all users may read."""
     path = open_to_all / "above" / "parent" / request.param
+    path.parent.mkdir(parents=True)
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"v")
     return resolve(path)

@@ -16,6 +16,7 @@ from tests.unit.storage.kit import Killed, values
 
 
 def make(path: Path, value: bytes, *, is_directory: bool) -> Place:
+    path.parent.mkdir(exist_ok=True)
     with kafkalite.connect(f"{path}{os.sep if is_directory else ''}", durability="none") as store:
         store.topic("t").append(value)
     return resolve(path)
