@@ -815,6 +815,10 @@ class Backend(Protocol):
         """Whether calls wait for the network."""
 
     @property
+    def default_batch_size(self) -> int:
+        """The `batch_size` of transactions, and of producers that do not set it."""
+
+    @property
     def has_created_store(self) -> bool:
         """Whether this process found nothing at the user's path, and has created the store there."""
 

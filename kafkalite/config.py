@@ -24,7 +24,7 @@ KIB: Final = 1024
 MIB: Final = 1024 * KIB
 GIB: Final = 1024 * MIB
 SMALL_BATCH_BYTES: Final = 64 * KIB
-"""The `batch_size` on a connection, with very many partitions, and with a small `retention_bytes`."""
+"""The `batch_size` on a connection, with very many partitions, and where the store or the topic has tight limits."""
 INT32_MAX: Final = 2**31 - 1
 MAX_DELAY_MS: Final = 365 * 24 * 3_600_000
 INT64_MAX: Final = 2**63 - 1
@@ -325,9 +325,10 @@ _ROWS: Final = (
     Setting("producer", "linger_ms", float, 5.0, (0.0, 3_600_000.0),
             "How long a record waits for others to fill its batch. The default in `kafkalite.aio` is 0.0."),
     Setting("producer", "batch_size", int, 256 * KIB, (0, GIB // 2),
-            "Size at which a batch is full and is committed immediately. The default over `kafka://` is 65536. It is "
-            "reduced, but not below that, to an eighth of a topic's retention_bytes, and so that a batch for each of "
-            "its partitions fits in half of buffer_memory."),
+            "Size at which a batch is full and is committed immediately. The default is 65536 over `kafka://`, and in "
+            "a store that was opened with a max_store_bytes, or with a segment_bytes or max_commit_bytes below 8 MiB. "
+            "It is reduced, but not below 65536, to an eighth of a topic's retention_bytes, and so that a batch for "
+            "each of its partitions fits in half of buffer_memory."),
     Setting("producer", "buffer_memory", int, 32 * MIB, (1, 1024 * GIB),
             "Total size of uncommitted records at which send() blocks, for up to max_block_ms."),
     Setting("producer", "max_block_ms", int, 60_000, (0, INT64_MAX),
@@ -682,13 +683,6 @@ def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None)
             raise ConfigError(f"{spelling!r} is given twice: remove one")
         changes[row.name] = None if value is None else row.check(value)
     return changes
-
-
-def producer_defaults(*, is_remote: bool) -> dict[str, Any]:
-    """Return a producer's defaults. Apache Kafka applies `max_message_bytes` to a batch, so remote ones are smaller."""
-    if is_remote:
-        return defaults("producer") | {"batch_size": SMALL_BATCH_BYTES}
-    return defaults("producer")
 
 
 def resolved(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:

@@ -35,7 +35,7 @@ class Handle:
         """False if writable, True if the user chose `read_only`, or else a text that says why writing is refused."""
         self.is_closed = False
 
-        self.writer_settings = config.producer_defaults(is_remote=backend.is_remote)
+        self.writer_settings = config.defaults("producer") | {"batch_size": backend.default_batch_size}
         self.writer = backend.writer(self.writer_settings)
         """Commits appends, dead letters, and transactions without a producer."""
         can_append_in_c = accelerator.is_enabled and not backend.is_remote and not read_only

@@ -773,7 +773,7 @@ def _as_passed(name: str, value: Any) -> Any:
 
 def producer_settings(backend: Backend, settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
     """Validate a producer's settings, and add the defaults."""
-    defaults = config_table.producer_defaults(is_remote=backend.is_remote)
+    defaults = config_table.defaults("producer") | {"batch_size": backend.default_batch_size}
     all_settings = defaults | config_table.given("producer", settings, dotted)
     transactional_id = all_settings["transactional_id"]
     if transactional_id is not None:

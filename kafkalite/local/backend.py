@@ -12,7 +12,7 @@ import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite import accelerator, interrupts
 from kafkalite.backend import (
@@ -32,7 +32,7 @@ from kafkalite.backend import (
 from kafkalite.common.recent import Recent
 from kafkalite.common.scheduled import Row
 from kafkalite.common.topic_state import TopicState
-from kafkalite.config import INT64_MAX, describe_topic
+from kafkalite.config import INT64_MAX, SETTINGS, SMALL_BATCH_BYTES, describe_topic
 from kafkalite.errors import StoreLocationError, UnsupportedError
 from kafkalite.local.cleaning import delete_key, start_cleaner
 from kafkalite.local.read import log_reader, table
@@ -53,6 +53,9 @@ if TYPE_CHECKING:
     from kafkalite.reports import CompactReport
     from kafkalite.stats import DiskUsage, PartitionStats, Stats
     from kafkalite.storage.stats import PartitionWatch
+
+MIN_BATCHES_PER_LIMIT: Final = 32
+"""Batches are large only if this many fit in a segment, and in a commit."""
 
 
 def open_local(
@@ -86,6 +89,19 @@ def _private_directory() -> Path:
         ) from error
 
 
+def _default_batch_size(store_settings: Mapping[str, Any]) -> int:
+    """Keep batches small in a store with tight limits.
+
+    A batch cannot span segments, so large ones waste up to half of a small segment, such as those of a bounded store.
+    `delete_key` must rewrite all batches of its key in one commit.
+    """
+    batch_size: int = SETTINGS["producer"]["batch_size"].default
+    smallest_limit = min(store_settings["segment_bytes"], store_settings["max_commit_bytes"])
+    if store_settings["max_store_bytes"] > 0 or smallest_limit < MIN_BATCHES_PER_LIMIT * batch_size:
+        return SMALL_BATCH_BYTES
+    return batch_size
+
+
 class LocalBackend:
     """A `Backend` that owns one reference to an engine. All handles on one store in a process share the engine."""
 
@@ -101,6 +117,7 @@ class LocalBackend:
         self._read_only = read_only
         self.is_private = is_private
         self.has_created_store = engine.has_created_store and not is_private
+        self.default_batch_size = SMALL_BATCH_BYTES if read_only else _default_batch_size(engine.settings())
         self._pid = disk.process_id()
         self._id_claims: Recent[str, TransactionalIdClaim] = Recent(MAX_UNUSED_CLAIMS)
         """This handle's claims of transactional ids. Its producers share one until another handle claims the id."""

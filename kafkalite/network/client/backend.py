@@ -27,7 +27,7 @@ from kafkalite.backend import (
 )
 from kafkalite.common.recent import Recent
 from kafkalite.common.topic_state import require_key_index
-from kafkalite.config import defaults
+from kafkalite.config import SMALL_BATCH_BYTES, defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError
 from kafkalite.log import rarely
 from kafkalite.network.client.connection import ClusterConnection
@@ -91,6 +91,7 @@ class RemoteBackend:
 
     is_remote = True
     has_created_store = False
+    default_batch_size = SMALL_BATCH_BYTES  # Apache Kafka applies `max_message_bytes` to a whole batch.
     try_lookup = None
 
     def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, opener: Callable[[], Backend]) -> None:

@@ -3,10 +3,11 @@
 import asyncio
 from contextlib import nullcontext
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from kafkalite import Store, aio
+from kafkalite import Store, aio, connect
 from kafkalite.config import KIB, MIB
 
 pytestmark = pytest.mark.store("file")
@@ -121,3 +122,9 @@ def test_a_large_write_does_not_defeat_a_small_retention_bytes(store: Store, met
     store.compact()
 
     assert len(list(topic.read())) <= 25 + 64
+
+
+@pytest.mark.parametrize("limit", [{"max_store_bytes": 16 * MIB}, {"segment_bytes": MIB}, {"max_commit_bytes": MIB}])
+def test_a_store_with_a_tight_limit_has_small_batches(tmp_path: Path, limit: dict[str, Any]) -> None:
+    with connect(tmp_path / "limited.klite", **limit) as store, store.producer() as producer:
+        assert producer.settings["batch_size"] == 64 * KIB
