@@ -273,19 +273,23 @@ class FaceMachine(StoreMachine):
             assert sent.delivery.result(60) == (sent.topic, sent.partition, offset, sent.row[2])
         self.expected_results.clear()
 
-    def _store_pending_in_model(self) -> None:
+    def _store_pending_in_model(self, only_topic: str | None = None) -> None:
+        remaining = []
         for sent in self.pending:
+            if only_topic not in (None, sent.topic):
+                remaining.append(sent)
+                continue
             log = self.topics[sent.topic].partitions[sent.partition]
             self.expected_results.append((sent, len(log)))
             log.append(sent.row)
-        self.pending.clear()
+        self.pending = remaining
 
     def _expect_write(self, name: str, record_count: int = 1) -> None:
-        """A write flushes the producer if that has records for its topic. It is not specified for an empty write."""
+        """A write first stores the producer's records for its topic. That is not specified for an empty write."""
         if not record_count:
             self._settle()
-        elif any(sent.topic == name for sent in self.pending):
-            self._store_pending_in_model()
+        else:
+            self._store_pending_in_model(name)
 
     def _flush_producer(self, producer: kafkalite.Producer) -> None:
         try:
