@@ -1194,6 +1194,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
         if self._offsets_in_doubt is None:
             if self._in_flight is not None or member.uncommitted(member.positions):
                 self._has_withdrawn_records = True
+                # Any unfinished loop began in the failed transaction, and its records will be delivered again.
+                self._earlier_loops.clear()
+                if self._batch_loops is not None:
+                    self._batch_loops.clear()
             self._begin_rewind(offsets)
             if not offsets:
                 # No outcome has to be waited for, so try to rewind now. If that fails, the next request tries again.

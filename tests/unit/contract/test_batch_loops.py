@@ -5,6 +5,7 @@ import copy
 import pickle
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from itertools import groupby, islice
 from typing import Any
 
@@ -331,3 +332,18 @@ def test_a_commit_follows_a_zip_over_several_polls(group: Group) -> None:
     group.commit()
 
     assert committed(group) == 4
+
+
+def test_an_iterator_of_a_failed_transaction_does_not_block_the_retry(store: Store, group: Group, batch: Any) -> None:
+    """A variable may keep such an iterator, as the loop variable of `groupby` does."""
+    with suppress(ZeroDivisionError), store.transaction(group):
+        abandoned = iter(batch)
+        next(abandoned)
+        raise ZeroDivisionError
+
+    redelivered = group.poll(None)
+    with store.transaction(group):
+        values = [record.value for record in redelivered]
+
+    assert values == list(range(COUNT))
+    assert committed(group) == COUNT
