@@ -121,6 +121,12 @@ def test_serializing_leaks_nothing(serialize: Callable[[Any], object]) -> None:
         for value in random_sends.ODD_JSON_VALUES * rounds:
             with suppress(SerializationError):
                 serialize(value)
+
+        # Python's cache of attributes keeps up to 4,096 of the temporary names with which C code has looked them up.
+        if sys.version_info >= (3, 13):
+            sys._clear_internal_caches()
+        else:
+            sys._clear_type_cache()
         gc.collect()
         return sys.getallocatedblocks()
 
