@@ -18,9 +18,6 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 from kafkalite import errors
-from kafkalite import extras as _extras
-from kafkalite import habits as _habits
-from kafkalite import subinterpreters as _subinterpreters  # noqa: F401  (it refuses a second interpreter)
 from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,
@@ -29,6 +26,9 @@ from kafkalite.errors import (
     QueryError,
     StoreFullError,
 )
+from kafkalite.runtime import extras as _extras
+from kafkalite.runtime import habits as _habits
+from kafkalite.runtime import subinterpreters as _subinterpreters  # noqa: F401  (it refuses a second interpreter)
 
 # Exit handlers run in reverse order. The one that closes the stores must be registered before those of the application,
 # so that these can still use their stores.
@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from kafkalite.api.topic import Topic
     from kafkalite.api.transaction import Transaction
     from kafkalite.api.writing.delivery import Delivery
-    from kafkalite.common.backoff import Backoff
     from kafkalite.formats.serde import JSON, MSGPACK, Serde, json, optional
     from kafkalite.local.vacuum import vacuum
     from kafkalite.model import (
@@ -76,6 +75,7 @@ if TYPE_CHECKING:
     from kafkalite.storage.copy.repartition import repartition
     from kafkalite.storage.repair.repair import check_store as check
     from kafkalite.storage.repair.repair import repair
+    from kafkalite.system.backoff import Backoff
 
 
 __all__ = [
@@ -136,7 +136,7 @@ __all__ = [
 _LAZY = {
     "Acl": "kafkalite.model",
     "Admin": "kafkalite.api.admin",
-    "Backoff": "kafkalite.common.backoff",
+    "Backoff": "kafkalite.system.backoff",
     "BrokerInfo": "kafkalite.model",
     "ConsumerGroup": "kafkalite.api.consumer_group",
     "ControlledServer": "kafkalite.network.server.controlled",

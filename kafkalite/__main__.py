@@ -6,8 +6,8 @@ The library does not need click and rich; the extra `cli` installs them.
 import sys
 
 from kafkalite.errors import UnsupportedError
-from kafkalite.extras import Extra
-from kafkalite.log import traceback_text
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import traceback_text
 from kafkalite.system import descriptors, init_process, streams
 
 

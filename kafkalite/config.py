@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, NamedTuple, TypedDict, get_args
 
 from kafkalite.errors import ConfigError
 from kafkalite.model import SettingInfo
-from kafkalite.scalars import plain
+from kafkalite.runtime.scalars import plain
 
 Scope = Literal["store", "topic", "producer", "group", "group_config", "server", "cluster"]
 RecordedFormat = Literal["bytes", "str", "int", "uuid", "json", "msgpack"]

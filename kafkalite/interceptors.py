@@ -7,8 +7,8 @@
 They correspond to Kafka's `interceptor.classes` (KIP-42), but apply to all stores of a process.
 """
 
-from kafkalite.common import interception
-from kafkalite.common.interception import AttemptHook, AttemptInfo, FailureHook, Interceptor, SendHook, SendInfo
+from kafkalite.api import interception
+from kafkalite.api.interception import AttemptHook, AttemptInfo, FailureHook, Interceptor, SendHook, SendInfo
 from kafkalite.errors import ConfigError
 
 __all__ = ["AttemptInfo", "SendInfo", "add", "remove"]

@@ -23,7 +23,7 @@ from typing import Final
 
 from kafkalite import GroupInfo, GroupPartition, Store
 from kafkalite.errors import StorePermissionError, UnknownTopicError, UnsupportedError
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system import clock
 from kafkalite.tasks import topics as task_topics

@@ -11,8 +11,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from kafkalite.common.addresses import BYTE_MASK, CATALOG_LOG, NUMBER_SHIFT
-from kafkalite.log import plural
+from kafkalite.formats.addresses import BYTE_MASK, CATALOG_LOG, NUMBER_SHIFT
+from kafkalite.runtime.log import plural
 
 __all__ = [
     "BackupReport",

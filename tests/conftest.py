@@ -42,8 +42,8 @@ import kafkalite
 from kafkalite import accelerator
 from kafkalite.errors import ClosedError
 from kafkalite.formats.records import runs
-from kafkalite.log import end_repeated
 from kafkalite.reports import CheckReport
+from kafkalite.runtime.log import end_repeated
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.journal import segment
 from kafkalite.storage.repair.check import check

@@ -49,7 +49,7 @@ static bool clear_system_error(void)
         PyErr_NormalizeException(&type, &error, &traceback);
         PyException_SetTraceback(error, traceback);
         /* This is rare, so the function is not kept. */
-        PyObject *function = import_from("kafkalite.interrupts", "is_interrupt");
+        PyObject *function = import_from("kafkalite.runtime.interrupts", "is_interrupt");
         if (function != NULL) {
             PyObject *answer = CALL(function, error);
             is_interrupt = answer == Py_True;

@@ -55,7 +55,7 @@
     /* api/transaction.py */ \
     X(_Batches, bytes) \
     X(_Batches, max_unlocked_bytes) \
-    /* common/operation.py */ \
+    /* backend/operation.py */ \
     X(Operation, appends) \
     X(Operation, decide) \
     X(Operation, end) \
@@ -66,11 +66,11 @@
     X(Prepared, parts) \
     /* api/topic.py */ \
     X(Topic, _encoder) \
-    /* common/encoder.py */ \
+    /* backend/encoder.py */ \
     X(TopicEncoder, _keyless_partition) \
     X(TopicEncoder, _plan) \
     X(TopicEncoder, state) \
-    /* common/topic_state.py. The names of `settings` are keys of TopicState.settings. */ \
+    /* backend/topic_state.py. The names of `settings` are keys of TopicState.settings. */ \
     X(TopicState, epoch) \
     X(TopicState, has_append_rules) \
     X(TopicState, is_compacted) \

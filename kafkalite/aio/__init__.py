@@ -17,7 +17,6 @@ errors from `kafkalite.errors`.
 
 from typing import TYPE_CHECKING
 
-from kafkalite import habits as _habits
 from kafkalite.aio.admin import Admin
 from kafkalite.aio.connecting import Connecting, connect
 from kafkalite.aio.consumer_group import ConsumerGroup
@@ -28,6 +27,7 @@ from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.store import Store
 from kafkalite.aio.topic import Topic
 from kafkalite.aio.transaction import Transaction
+from kafkalite.runtime import habits as _habits
 
 __all__ = [
     "Admin",

@@ -5,7 +5,7 @@ from typing import Any
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite.aio.forwarding import in_thread
 from kafkalite.api import admin as sync
-from kafkalite.habits import AnswersHabits
+from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.system.loop.threads import MAINTENANCE
 
 

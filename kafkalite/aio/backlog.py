@@ -17,16 +17,16 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.aio.serializing import ChunkReader, LazyReader
 from kafkalite.aio.task_sends import SendFailure
 from kafkalite.api import producer as sync
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
-from kafkalite.common.send_owners import SendOwner, current_owner
-from kafkalite.common.unstored_sends import POLL_SECONDS, unstored_sends
+from kafkalite.api.writing.send_owners import SendOwner, current_owner
+from kafkalite.api.writing.unstored_sends import POLL_SECONDS, unstored_sends
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.model import Record
+from kafkalite.runtime import interrupts
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
@@ -111,7 +111,7 @@ class _Part(NamedTuple):
 
 
 class Place:
-    """A call's position in the backlog. It implements `Send` and `FailedSend` of `common.unstored_sends`."""
+    """A call's position in the backlog. It implements `Send` and `FailedSend` of `api.writing.unstored_sends`."""
 
     def __init__(self, backlog: "Backlog", call: Call, key: Any, value: Any) -> None:
         """`key` and `value` are those of `send`: serialized, unless that has failed. A stream has None."""

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 from kafkalite.aio.context import Context
 from kafkalite.errors import ClosedError, ConcurrentUseError
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import COMMITS, DedicatedThread, outcome

@@ -23,11 +23,11 @@ from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
-from kafkalite.backend import Subscription
+from kafkalite.backend.protocols import Subscription
 from kafkalite.errors import noted_on
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, TopicPartition
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import CALLBACKS, COMMITS, in_this_context, outcome
 from kafkalite.system.loop.waiting import nothing_yet

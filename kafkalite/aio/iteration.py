@@ -18,14 +18,14 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast
 
-from kafkalite import interrupts
 from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.api.following import Follower
-from kafkalite.backend import Fetched, Reader
+from kafkalite.backend.protocols import Fetched, Reader
 from kafkalite.model import Record
-from kafkalite.noop import always
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import always
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
 from kafkalite.system.loop.waiting import NothingYet

@@ -23,7 +23,6 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
-from kafkalite import interrupts
 from kafkalite.aio.backlog import Backlog, Call, Stream
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
@@ -36,13 +35,14 @@ from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import Delivery, Failure, PendingBatch
-from kafkalite.common import calls
-from kafkalite.common.encoder import header_tuple
+from kafkalite.backend import calls
+from kafkalite.backend.encoder import header_tuple
 from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import call_in_loop, in_this_context

@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from kafkalite.api.topic import Topic
 from kafkalite.api.writing import bulk
-from kafkalite.common.encoder import checked_column, header_tuple
+from kafkalite.backend.encoder import checked_column, header_tuple
 from kafkalite.errors import SerializationError
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.serde import BatchSerde, resolve, serialize_column

@@ -18,13 +18,14 @@ from typing import Generic, Literal, Self, TypeVar
 from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
+from kafkalite.api import enclosing
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
-from kafkalite.common import calls, enclosing
+from kafkalite.backend import calls
 from kafkalite.errors import ClosedError, noted_on
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, ShareRecord
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system.clock import check_timeout
 from kafkalite.system.loop.threads import outcome
 from kafkalite.system.loop.waiting import nothing_yet

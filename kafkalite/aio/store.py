@@ -33,16 +33,16 @@ from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.writing.atomic_append import Write, commit_of
-from kafkalite.backend import Commit, Writer
+from kafkalite.backend.protocols import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
 from kafkalite.formats.serde import Serde, resolve, resolve_key
 from kafkalite.formats.serde.hints import TypeForm
-from kafkalite.habits import AnswersHabits
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Position, Progress, Raw, Record, Until
 from kafkalite.reports import BackupReport, CheckReport, CompactReport
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import MAINTENANCE, Threads, call_in_loop, outcome

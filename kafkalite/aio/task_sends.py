@@ -5,7 +5,7 @@ A send takes effect when it is called, so its method is no `async def`. It still
 It is no future: `asyncio.wait` would refuse what `ensure_future` returns for an object that is both.
 
 An error is *received* once `await` has raised it, unless it has ended a task whose exception nothing has retrieved. It
-is *taken* a moment later, which lets the groups of this process continue (`common.unstored_sends`).
+is *taken* a moment later, which lets the groups of this process continue (`api.writing.unstored_sends`).
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol, TypeVar
 
-from kafkalite.common.unstored_sends import ERROR_GRACE_SECONDS
-from kafkalite.noop import do_nothing
+from kafkalite.api.writing.unstored_sends import ERROR_GRACE_SECONDS
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
 

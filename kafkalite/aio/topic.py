@@ -19,23 +19,23 @@ import kafkalite  # Annotations use its lazy names, so that `get_type_hints` wor
 from kafkalite import accelerator
 from kafkalite.aio.forwarding import as_lookup, in_own_thread, in_thread
 from kafkalite.aio.iteration import BatchIterator, RecordIterator
+from kafkalite.api import enclosing
 from kafkalite.api import topic as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.interception import send_hooks
 from kafkalite.api.writing import write_order
 from kafkalite.api.writing.delays import scheduled_records
-from kafkalite.backend import Commit
-from kafkalite.common import enclosing
-from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.interception import send_hooks
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.api.writing.unstored_sends import unstored_sends
+from kafkalite.backend.protocols import Commit
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.habits import AnswersHabits
-from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Position, Record, RecordMetadata, ScheduledRecord, Until
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import plural
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import CALLBACKS, MAINTENANCE, in_this_context, outcome

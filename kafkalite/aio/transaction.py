@@ -19,7 +19,6 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
-from kafkalite import interrupts
 from kafkalite.aio.call_queue import CallQueue
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
@@ -31,11 +30,12 @@ from kafkalite.api import transaction as sync
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
-from kafkalite.backend import Commit
+from kafkalite.backend.protocols import Commit
 from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, TransactionStateError, noted_on
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import in_this_context, outcome, shielded_outcome, wait_despite_cancellation
 

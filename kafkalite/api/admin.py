@@ -10,13 +10,13 @@ from typing import Any, Unpack
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite import config as config_table
-from kafkalite.common import enclosing
-from kafkalite.common.offsets import check_offset, check_partition
-from kafkalite.common.topic_state import check_name
+from kafkalite.api import enclosing
+from kafkalite.backend.offsets import check_offset, check_partition
+from kafkalite.backend.topic_state import check_name
 from kafkalite.config import GroupConfigSettings
 from kafkalite.errors import ConfigError
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, TopicPartition
+from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.system import lifecycle
 
 
@@ -63,7 +63,7 @@ class Admin(metaclass=AnswersHabits):
             ConfigError: The name or password is invalid.
             InvalidRequestError: This would be a server's first user, and lock out this connection. Add it on the file.
         """
-        from kafkalite.common.credentials import check_password, check_user_name
+        from kafkalite.backend.credentials import check_password, check_user_name
 
         self._handle.check_writable()
         check_user_name(name)
@@ -83,7 +83,7 @@ class Admin(metaclass=AnswersHabits):
             ConfigError: The user does not exist.
             InvalidRequestError: This connection to a server has logged in as that user.
         """
-        from kafkalite.common.credentials import check_user_name
+        from kafkalite.backend.credentials import check_user_name
 
         self._handle.check_writable()
         check_user_name(name)
@@ -381,7 +381,7 @@ def _check_group_id(group_id: str) -> None:
 
 
 def _checked_acls(acls: Sequence[Acl]) -> Sequence[Acl]:
-    from kafkalite.common.acls import check_acl
+    from kafkalite.backend.acls import check_acl
 
     for acl in acls:
         if not isinstance(acl, Acl) or not all(isinstance(field, str) for field in acl):

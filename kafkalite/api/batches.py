@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
 from kafkalite.api.groups.batch_loops import BatchLoops
 from kafkalite.api.handle import Owner
-from kafkalite.backend import Fetched, Reader, Source
+from kafkalite.backend.protocols import Fetched, Reader, Source
 from kafkalite.errors import DeserializationError
 from kafkalite.model import Record
 from kafkalite.system import lifecycle

@@ -8,9 +8,9 @@ from kafkalite.api.handle import Handle
 from kafkalite.api.store import Store, given_store_settings
 from kafkalite.config import ConfigMapping, StoreSettings, resolved
 from kafkalite.errors import NotAStoreError, StoreNotFoundError, StorePermissionError
-from kafkalite.extras import Extra
 from kafkalite.local.backend import open_local
 from kafkalite.model import Durability
+from kafkalite.runtime.extras import Extra
 
 MEMORY: Final = ":memory:"
 URL_SCHEME: Final = "kafka://"

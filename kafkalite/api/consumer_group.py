@@ -44,7 +44,9 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, Literal, Self, TypeVar, Unpack, overload
 
+from kafkalite.api import enclosing
 from kafkalite.api.batches import RecordBatch, decode_batch, runs, unshare_columns
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.groups.batch_loops import BatchLoops, PolledRecords
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
@@ -54,17 +56,15 @@ from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.handlers import Handler, HandlerWithLifespan, TxHandler, TxHandlerWithLifespan
 from kafkalite.api.options import BatchPoolOptions, PoolOptions
 from kafkalite.api.topic import Topic
-from kafkalite.backend import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
-from kafkalite.catch_up import MovingEnds, has_gaps
-from kafkalite.common import calls, enclosing
-from kafkalite.common.backoff import Backoff
-from kafkalite.common.dead_letter import dead_letter as dead_letter_append
-from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.offsets import check_offsets, check_partition
-from kafkalite.common.operation import Priority
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.unstored_sends import SendBarrier
+from kafkalite.api.writing.unstored_sends import SendBarrier
+from kafkalite.backend import calls
+from kafkalite.backend.catch_up import MovingEnds, has_gaps
+from kafkalite.backend.dead_letter import dead_letter as dead_letter_append
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.offsets import check_offsets, check_partition
+from kafkalite.backend.operation import Priority
+from kafkalite.backend.protocols import Fetched, LetterCommit, Member, MemberConfig, MemberOffsets, Subscription
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
@@ -85,12 +85,13 @@ from kafkalite.errors import (
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.formats.serde import resolve, resolve_key
-from kafkalite.habits import AnswersHabits
-from kafkalite.log import Outage, rarely, warn_caller
 from kafkalite.model import Record, TopicPartition
-from kafkalite.noop import do_nothing, never
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import Outage, rarely, warn_caller
+from kafkalite.runtime.noop import do_nothing, never
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import clock, lifecycle
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import NO_LOGS, Wait
 

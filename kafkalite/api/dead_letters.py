@@ -27,7 +27,7 @@ from kafkalite.api.producer import Producer
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic, without_interceptors
 from kafkalite.api.transaction import Transaction
-from kafkalite.common.topic_state import check_name
+from kafkalite.backend.topic_state import check_name
 from kafkalite.errors import (
     ConfigError,
     FencedMemberError,
@@ -39,9 +39,9 @@ from kafkalite.errors import (
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, parse_headers
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.serde import JSON
-from kafkalite.log import plural
 from kafkalite.model import Record
 from kafkalite.reports import ResendReport
+from kafkalite.runtime.log import plural
 from kafkalite.system import clock
 
 MAX_BYTES: Final = 1 << 20

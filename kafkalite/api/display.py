@@ -5,8 +5,8 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.log import plural, printable
 from kafkalite.model import Record
+from kafkalite.runtime.log import plural, printable
 
 K = TypeVar("K")
 V = TypeVar("V")

@@ -32,8 +32,8 @@ from weakref import WeakSet, WeakValueDictionary
 from kafkalite import errors
 from kafkalite.api.handle import Handle
 from kafkalite.api.history import KeyReader
-from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Reader, Source
-from kafkalite.common import calls
+from kafkalite.backend import calls
+from kafkalite.backend.protocols import Fetched, KeyPage, KeyRange, Range, Reader, Source
 from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import with_key
 from kafkalite.system import background, clock, greenlets, lifecycle

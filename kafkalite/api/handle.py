@@ -7,11 +7,11 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
 from kafkalite import accelerator, config
-from kafkalite.backend import Backend
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.recent import Recent
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.protocols import Backend
 from kafkalite.errors import ClosedError, KafkaliteError, StorePermissionError
-from kafkalite.log import warn_caller
+from kafkalite.runtime.log import warn_caller
+from kafkalite.runtime.recent import Recent
 from kafkalite.system import lifecycle
 
 DEFAULT_TIMEOUT: Final = 60.0

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from kafkalite.backend import Backend, Fetched, KeyPage, KeyRange, Reader, Source
+from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Reader, Source
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError
 from kafkalite.system import lifecycle
 

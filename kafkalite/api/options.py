@@ -12,7 +12,7 @@ from kafkalite.model import Headers, TopicPartition
 
 if TYPE_CHECKING:
     # Every program imports this module, and `backoff` imports slow modules of the standard library.
-    from kafkalite.common.backoff import Backoff
+    from kafkalite.system.backoff import Backoff
 
 G = TypeVar("G")
 T = TypeVar("T")

@@ -2,7 +2,7 @@
 
 The *bounds* of a partition are its log start offset and its end. The *stable* bounds end at the last stable offset.
 Compaction *overtakes* a reader if it removes an unread record in favor of one after the reader's end. To miss no key,
-the reader must then *catch up*: it moves its end past the replacement (`kafkalite.catch_up`).
+the reader must then *catch up*: it moves its end past the replacement (`kafkalite.backend.catch_up`).
 """
 
 from collections import deque
@@ -12,9 +12,9 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend import Backend, Fetched, Range, Reader, Source, Topics
-from kafkalite.catch_up import CatchUpReader
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.catch_up import CatchUpReader
+from kafkalite.backend.protocols import Backend, Fetched, Range, Reader, Source, Topics
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
 from kafkalite.model import EPOCH, Position, Until

@@ -9,7 +9,7 @@ takes all batches that are there. One thread commits at a time, which keeps the 
 The sender itself commits a full batch, which slows down a sender that is too fast. The background thread commits
 lingering batches.
 
-Until a batch is stored, it holds back the progress of this process's groups (`common.unstored_sends`).
+Until a batch is stored, it holds back the progress of this process's groups (`api.writing.unstored_sends`).
 
 `send` adds to an open batch without a lock (see `PendingBatch`). Opening and sealing a batch require `_queue.lock`.
 
@@ -31,7 +31,10 @@ from typing import Any, Final, NamedTuple, Self, TypeVar, Unpack, overload
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite import accelerator
+from kafkalite.api import enclosing
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.handle import Handle
+from kafkalite.api.interception import send_hooks
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing import bulk
@@ -48,15 +51,12 @@ from kafkalite.api.writing.delivery import (
     delivery_of,
     tokens,
 )
-from kafkalite.common import calls, enclosing
-from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.encoder import header_tuple
-from kafkalite.common.interception import send_hooks
-from kafkalite.common.recent import Recent
-from kafkalite.common.scheduled import new_id
-from kafkalite.common.send_owners import current_owner
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.api.writing.send_owners import current_owner
+from kafkalite.api.writing.unstored_sends import unstored_sends
+from kafkalite.backend import calls
+from kafkalite.backend.encoder import header_tuple
+from kafkalite.backend.scheduled import new_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import SMALL_BATCH_BYTES
 from kafkalite.errors import (
     ClosedError,
@@ -77,10 +77,11 @@ from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.serde import serialize_column
-from kafkalite.habits import AnswersHabits
-from kafkalite.log import plural
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
-from kafkalite.scalars import plain
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import plural
+from kafkalite.runtime.recent import Recent
+from kafkalite.runtime.scalars import plain
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 

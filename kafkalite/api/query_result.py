@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsInde
 
 from kafkalite.api.display import Preview
 from kafkalite.errors import KafkaliteError, UnsupportedError
-from kafkalite.log import plural
 from kafkalite.model import RowChange
+from kafkalite.runtime.log import plural
 from kafkalite.system.access import FileAccess
 
 if TYPE_CHECKING:

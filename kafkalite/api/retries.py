@@ -4,11 +4,11 @@ from contextlib import suppress
 from datetime import UTC, timedelta
 from typing import Any, Final
 
-from kafkalite.common.backoff import MAX_SECONDS, check_range
 from kafkalite.errors import ConfigError
 from kafkalite.model import Record
-from kafkalite.scalars import plain
+from kafkalite.runtime.scalars import plain
 from kafkalite.system import clock
+from kafkalite.system.backoff import MAX_SECONDS, check_range
 
 MIN_DEFERRAL: Final = 0.001
 """The shortest deferral, in seconds. Without a delay, a deferred record would come next again, and starve others."""

@@ -19,6 +19,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
+from kafkalite.api import enclosing
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.failed_jobs import default_topic_of_loop
@@ -26,7 +28,9 @@ from kafkalite.api.groups.subscription import check_dead_letter
 from kafkalite.api.handle import Owner
 from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, expires_within
 from kafkalite.api.topic import Topic
-from kafkalite.backend import (
+from kafkalite.backend import calls
+from kafkalite.backend.catch_up import GroupLaps
+from kafkalite.backend.protocols import (
     MAX_ACQUIRE_TIMEOUT_MS,
     MAX_DELIVERY_COUNT,
     AcknowledgeType,
@@ -34,18 +38,15 @@ from kafkalite.backend import (
     ShareConfig,
     ShareMember,
 )
-from kafkalite.catch_up import GroupLaps
-from kafkalite.common import calls, enclosing
-from kafkalite.common.backoff import Backoff
-from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import Record, ShareRecord, TopicPartition
-from kafkalite.noop import do_nothing
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.noop import do_nothing
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import lifecycle
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline, check_timeout
 
 K = TypeVar("K")

@@ -17,6 +17,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite import config as config_table
+from kafkalite.api import enclosing
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
 from kafkalite.api.handle import Handle, finish_callbacks
@@ -26,18 +27,17 @@ from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.callbacks import is_in_producer_callback
-from kafkalite.backend import Backend, Reader, RemoteAccess, ShareConfig
-from kafkalite.common import enclosing
-from kafkalite.common.topic_state import TopicState, check_name, check_partitions
+from kafkalite.backend.protocols import Backend, Reader, RemoteAccess, ShareConfig
+from kafkalite.backend.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
 from kafkalite.formats.serde import BatchSerde, Serde, recorded, resolve, resolve_key
 from kafkalite.formats.serde.hints import TypeForm
-from kafkalite.habits import AnswersHabits
 from kafkalite.local.files import local_engine
-from kafkalite.log import plural
 from kafkalite.model import Durability, Position, Progress, Raw, Record, TopicPartition, Until
-from kafkalite.scalars import plain_parts
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import plural
+from kafkalite.runtime.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle

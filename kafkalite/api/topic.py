@@ -27,11 +27,14 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import accelerator
 from kafkalite import config as config_table
+from kafkalite.api import enclosing
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, error_with_record
 from kafkalite.api.display import Tail
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.following import Follower
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader, TransactionKeyReader
+from kafkalite.api.interception import send_hooks
 from kafkalite.api.positions import (
     catching_up,
     open_reader,
@@ -42,15 +45,13 @@ from kafkalite.api.positions import (
 from kafkalite.api.writing import bulk, write_order
 from kafkalite.api.writing.delays import cancellation, due_time, scheduled_records
 from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
-from kafkalite.backend import Backend, Commit, Fetched, KeyRange, Range, Reader, Source
-from kafkalite.common import calls, enclosing
-from kafkalite.common.enclosing import may_be_enclosed
-from kafkalite.common.encoder import TopicEncoder, single_key
-from kafkalite.common.interception import send_hooks
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.scheduled import new_id
-from kafkalite.common.topic_state import TopicState, check_partitions
-from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.api.writing.unstored_sends import unstored_sends
+from kafkalite.backend import calls
+from kafkalite.backend.encoder import TopicEncoder, single_key
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.protocols import Backend, Commit, Fetched, KeyRange, Range, Reader, Source
+from kafkalite.backend.scheduled import new_id
+from kafkalite.backend.topic_state import TopicState, check_partitions
 from kafkalite.config import INT64_MAX, ConfigMapping, TopicSettings
 from kafkalite.errors import (
     ConfigError,
@@ -61,12 +62,9 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownTopicError,
 )
-from kafkalite.extras import Extra
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.formats.serde.spec import lossless_type
-from kafkalite.habits import AnswersHabits
 from kafkalite.local.files import local_engine
-from kafkalite.log import plural
 from kafkalite.model import (
     Headers,
     OffsetRanges,
@@ -78,6 +76,9 @@ from kafkalite.model import (
     SettingInfo,
     Until,
 )
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import plural
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait

@@ -29,8 +29,10 @@ from types import TracebackType
 from typing import Any, Final, Protocol, Self, TypeVar, Unpack, overload
 
 from kafkalite import accelerator
+from kafkalite.api import enclosing
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import Handle
+from kafkalite.api.interception import send_hooks
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic, transaction_encoder_of
 from kafkalite.api.writing import write_order
@@ -38,15 +40,14 @@ from kafkalite.api.writing.builder import BatchBuilder
 from kafkalite.api.writing.delays import cancellation, due_time
 from kafkalite.api.writing.delivery import ROW, Delivery, PendingBatch, PendingGroup, delivery_of, tokens
 from kafkalite.api.writing.topic_view import TopicView
-from kafkalite.backend import Backend, Commit, Fetched, GroupOffsets, MemberOffsets, Source, Writer
-from kafkalite.common import calls, enclosing
-from kafkalite.common.encoder import RawColumns, TopicEncoder, header_tuple, missing_key, single_key
-from kafkalite.common.interception import send_hooks
-from kafkalite.common.offsets import check_offsets
-from kafkalite.common.operation import Append, Cancellation, Expectation, Priority
-from kafkalite.common.scheduled import SUFFIX, new_id
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.unstored_sends import temporary_barrier
+from kafkalite.api.writing.unstored_sends import temporary_barrier
+from kafkalite.backend import calls
+from kafkalite.backend.encoder import RawColumns, TopicEncoder, header_tuple, missing_key, single_key
+from kafkalite.backend.offsets import check_offsets
+from kafkalite.backend.operation import Append, Cancellation, Expectation, Priority
+from kafkalite.backend.protocols import Backend, Commit, Fetched, GroupOffsets, MemberOffsets, Source, Writer
+from kafkalite.backend.scheduled import SUFFIX, new_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import MIB
 from kafkalite.errors import (
     ConfigError,
@@ -67,10 +68,10 @@ from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.formats.records.budget import header_count
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
-from kafkalite.habits import AnswersHabits
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
-from kafkalite.noop import never
-from kafkalite.scalars import plain
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.noop import never
+from kafkalite.runtime.scalars import plain
 from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout

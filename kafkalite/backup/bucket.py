@@ -13,10 +13,10 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-from kafkalite import interrupts
 from kafkalite.config import GIB, MIB
 from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError
-from kafkalite.extras import Extra
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.extras import Extra
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
 

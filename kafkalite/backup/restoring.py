@@ -26,9 +26,9 @@ from kafkalite.errors import (
     StoreNotFoundError,
     StorePermissionError,
 )
-from kafkalite.log import log
 from kafkalite.model import EPOCH, Progress
 from kafkalite.reports import RestoreReport
+from kafkalite.runtime.log import log
 from kafkalite.storage.copy import shipping
 from kafkalite.system import disk
 from kafkalite.system.clock import now_ms

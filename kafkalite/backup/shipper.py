@@ -38,7 +38,7 @@ from kafkalite.errors import (
     StoreBusyError,
 )
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.log import log, rarely
+from kafkalite.runtime.log import log, rarely
 from kafkalite.storage.copy import shipping
 from kafkalite.storage.copy.retained import RetainedJournal
 from kafkalite.storage.copy.shipping import JournalSpan

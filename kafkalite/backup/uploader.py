@@ -6,11 +6,9 @@ from concurrent.futures import Future, wait
 from math import inf
 from typing import Final, Self
 
-from kafkalite import interrupts
 from kafkalite.api.store import Store, check_writable, engine_of
 from kafkalite.backup.bucket import Bucket
 from kafkalite.backup.shipper import MIN_RETENTION, Policy, Shipper
-from kafkalite.common.backoff import Backoff
 from kafkalite.errors import (
     AuthenticationError,
     BackupConflictError,
@@ -22,8 +20,10 @@ from kafkalite.errors import (
     StoreGoneError,
     StoreVersionError,
 )
-from kafkalite.log import Outage, log
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import Outage, log
 from kafkalite.system import clock, disk
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline
 
 START_SECONDS: Final = 5.0

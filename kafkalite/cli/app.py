@@ -30,8 +30,8 @@ from rich.text import Text
 from kafkalite import KafkaliteError, __version__, accelerator
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
-from kafkalite.extras import HAS_NETWORK, NETWORK_IS_MISSING
-from kafkalite.log import printable, progress_display
+from kafkalite.runtime.extras import HAS_NETWORK, NETWORK_IS_MISSING
+from kafkalite.runtime.log import printable, progress_display
 from kafkalite.system import background, log_lines, streams
 
 FAILED = 1

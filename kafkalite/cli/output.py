@@ -44,9 +44,9 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from kafkalite.log import UNPRINTABLE, printable
-from kafkalite.log import plural as plural  # noqa: PLC0414  (commands use it from here)
 from kafkalite.model import utc_time
+from kafkalite.runtime.log import UNPRINTABLE, printable
+from kafkalite.runtime.log import plural as plural  # noqa: PLC0414  (commands use it from here)
 from kafkalite.system import log_lines
 
 Unit = Literal["bytes", "items", "percent"]

@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from kafkalite.cli.output import Unit, progress
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 
 
 @contextlib.contextmanager

@@ -29,8 +29,8 @@ from typing import Any, Final, NamedTuple
 from kafkalite import Record
 from kafkalite.cli.output import format_timestamp, printable_json
 from kafkalite.formats.row_text import readable_blob
-from kafkalite.log import printable
 from kafkalite.model import utc_time
+from kafkalite.runtime.log import printable
 
 _TOKEN: Final = re.compile(
     r"(?s)%(?P<escape>[%{}])|%(?P<field>[A-Za-z])(?:\{(?P<modifier>(?:%h|[^{}])*)\})?|\\x(?P<hex>[0-9A-Fa-f]{2})"

@@ -18,8 +18,8 @@ from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.configuration import FILE_OPTION, SECTIONS, Configuration
 from kafkalite.cli.options import require_extra
-from kafkalite.extras import Extra
-from kafkalite.log import end_repeated
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import end_repeated
 from kafkalite.system import health, log_lines
 
 if TYPE_CHECKING:

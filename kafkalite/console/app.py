@@ -31,7 +31,7 @@ from kafkalite.console.records import RecordOperations
 from kafkalite.console.schemas import SchemaOperations
 from kafkalite.console.tasks import TaskOperations
 from kafkalite.console.topics import TopicOperations
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 
 STATIC: Final = resources.files("kafkalite.console") / "static"
 

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Self
 import kafkalite
 from kafkalite.console.activity import Sample, Sampler, compare
 from kafkalite.console.listing import Row
-from kafkalite.log import Outage
+from kafkalite.runtime.log import Outage
 from kafkalite.stats import DiskUsage
 
 INTERVAL_SECONDS: Final = 2.0

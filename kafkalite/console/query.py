@@ -32,8 +32,8 @@ import kafkalite
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.errors import StorePermissionError, UnknownTopicError
 from kafkalite.formats.row_text import as_text
-from kafkalite.interpreter import helper_command
 from kafkalite.model import utc_time
+from kafkalite.runtime.interpreter import helper_command
 
 MAX_ROWS: Final = 1000
 MAX_CHARACTERS: Final = 1000

@@ -17,7 +17,7 @@ import kafkalite
 from kafkalite.console.access import HOSTS, has_token
 from kafkalite.console.app import app
 from kafkalite.console.query import Config
-from kafkalite.log import limiting
+from kafkalite.runtime.log import limiting
 
 MAX_UNAUTHENTICATED: Final = 64
 """Connections that have not sent the token. A new one replaces the oldest."""

@@ -32,7 +32,7 @@ from kafkalite.errors import (
     UnsupportedError,
     UsageError,
 )
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 
 with Extra(__name__, "dlt", error=ModuleNotFoundError):
     import dlt

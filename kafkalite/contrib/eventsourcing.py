@@ -38,8 +38,8 @@ from kafkalite.errors import (
     TopicSettingsError,
     UsageError,
 )
-from kafkalite.extras import Extra
-from kafkalite.log import rarely
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import rarely
 
 with Extra(__name__, "eventsourcing", error=ModuleNotFoundError):
     from eventsourcing import persistence

@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from kafkalite import Defer, Record, __version__, interceptors
 from kafkalite.errors import may_quote_data
-from kafkalite.extras import Extra
 from kafkalite.interceptors import AttemptInfo, SendInfo
+from kafkalite.runtime.extras import Extra
 
 with Extra("kafkalite.contrib.opentelemetry", "opentelemetry", error=ImportError):
     from opentelemetry import context, propagate, trace

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite import interceptors
 from kafkalite.errors import TaskTimeoutError, WorkerError, WorkerLostError, may_quote_data
-from kafkalite.extras import Extra
 from kafkalite.interceptors import AttemptInfo
-from kafkalite.log import ERROR
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import ERROR
 
 with Extra("kafkalite.contrib.sentry", "sentry", error=ImportError):
     import sentry_sdk

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, TypeVar
 import msgspec
 
 from kafkalite.errors import DeserializationError
-from kafkalite.log import rarely
+from kafkalite.runtime.log import rarely
 
 T = TypeVar("T")
 

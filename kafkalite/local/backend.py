@@ -1,6 +1,6 @@
 """The backend on a storage engine in this process.
 
-These classes implement the protocols of `kafkalite.backend`, which documents their methods.
+These classes implement the protocols of `kafkalite.backend.protocols`, which documents their methods.
 
 The modules for groups and maintenance take as long to import as everything else, so methods import them on first use.
 """
@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from kafkalite import accelerator, interrupts
-from kafkalite.backend import (
+from kafkalite import accelerator
+from kafkalite.backend.protocols import (
     MAX_UNUSED_CLAIMS,
     Backend,
     Fetched,
@@ -29,9 +29,8 @@ from kafkalite.backend import (
     Source,
     Writer,
 )
-from kafkalite.common.recent import Recent
-from kafkalite.common.scheduled import Row
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.scheduled import Row
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX, SETTINGS, SMALL_BATCH_BYTES, describe_topic
 from kafkalite.errors import StoreLocationError, UnsupportedError
 from kafkalite.local.cleaning import delete_key, start_cleaner
@@ -39,6 +38,8 @@ from kafkalite.local.read import log_reader, table
 from kafkalite.local.read.reader import LocalReader
 from kafkalite.local.writer import LocalWriter
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, SettingInfo, TopicPartition
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.recent import Recent
 from kafkalite.storage import catalog_changes, delayed
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.delay_timer import timer_of

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import product
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError
 from kafkalite.storage.cleaner.scheduler import scheduler_of
 from kafkalite.storage.engine import Engine

@@ -1,9 +1,9 @@
 """Access to a backend's engine, for operations on the files of a store, such as `check` and `backup`.
 
-All other operations go through the protocols of `kafkalite.backend`.
+All other operations go through the protocols of `kafkalite.backend.protocols`.
 """
 
-from kafkalite.backend import Backend
+from kafkalite.backend.protocols import Backend
 from kafkalite.errors import UnsupportedError
 from kafkalite.storage.engine import Engine
 

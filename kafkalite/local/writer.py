@@ -1,12 +1,12 @@
-"""`LocalWriter`: commits directly to the engine. `kafkalite.backend.Writer` documents its methods."""
+"""`LocalWriter`: commits directly to the engine. `kafkalite.backend.protocols.Writer` documents its methods."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kafkalite import accelerator
-from kafkalite.backend import Commit, GroupOffsets
-from kafkalite.common.operation import Append, Cancellation, Expectation
+from kafkalite.backend.operation import Append, Cancellation, Expectation
+from kafkalite.backend.protocols import Commit, GroupOffsets
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple

@@ -14,10 +14,11 @@ from itertools import groupby, repeat
 from pathlib import Path
 from typing import Any, Final
 
-from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction, interrupts
+from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.log import RepeatedLog, warn_visibly
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import RepeatedLog, warn_visibly
 
 rarely: Final = RepeatedLog("kafkalite.mirror")
 

@@ -33,7 +33,6 @@ from kafkalite.errors import (
     TopicSettingsError,
     UnknownTopicError,
 )
-from kafkalite.log import Outage
 from kafkalite.mirror.destination import (
     UNCOMPACTED,
     PartitionRecords,
@@ -56,6 +55,7 @@ from kafkalite.mirror.progress import (
     read_progress,
     wait_until_visible,
 )
+from kafkalite.runtime.log import Outage
 
 COMMIT_BYTES: Final = 4 << 20
 POLL_SECONDS: Final = 0.1

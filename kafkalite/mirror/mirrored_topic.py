@@ -31,10 +31,10 @@ from typing import Any, Final
 from kafkalite import OffsetConflictError, RecordBatch, Store
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
-from kafkalite.log import warn_visibly
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
 from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
+from kafkalite.runtime.log import warn_visibly
 
 RawBatch = RecordBatch[bytes, bytes | None]
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import UnknownTopicError, UnsupportedError
-from kafkalite.log import log
 from kafkalite.mirror.mirrored_topic import MirroredTopic
+from kafkalite.runtime.log import log
 
 SCHEDULED: Final = "scheduled records"
 GROUP_OFFSETS: Final = "group offsets"

@@ -26,9 +26,9 @@ from zlib import crc32
 
 from kafkalite import KafkaTimeoutError, Producer, Store, Topic
 from kafkalite.errors import CorruptRecordError
-from kafkalite.log import RepeatedLog
 from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
+from kafkalite.runtime.log import RepeatedLog
 
 TOPIC: Final = "kafkalite-mirror"
 BARRIER: Final = b"barrier"

@@ -13,7 +13,7 @@ is that of Confluent's registry, so the topic can be mirrored in either directio
 This package needs the extra `registry`.
 """
 
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 
 with Extra("the schema registry", "registry", error=ModuleNotFoundError):
     from kafkalite.registry.server import Registry

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from fastavro.schema import SchemaParseException
 
 from kafkalite.formats.avro import parse_into
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 
 PROMOTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "int": ("long", "float", "double"),

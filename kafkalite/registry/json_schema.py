@@ -17,8 +17,8 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Any, Final
 
-from kafkalite.noop import never
 from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES, Constraint, SchemaNode, key, matcher
+from kafkalite.runtime.noop import never
 
 MAX_STEPS: Final = 200_000
 """The maximum number of claims in a proof."""

@@ -11,7 +11,7 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from kafkalite.formats.protobuf.descriptors import LoadedSchema
 from kafkalite.formats.protobuf.values import is_map
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 
 ENCODINGS: Final = (
     "int32 int64 uint32 uint64 bool enum",

@@ -8,9 +8,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from kafkalite.formats.avro import bounded
 from kafkalite.formats.protobuf import descriptors, printer
-from kafkalite.noop import never
 from kafkalite.registry import avro, json_constraints, json_schema, protobuf
 from kafkalite.registry.api_error import INVALID_SCHEMA, ApiError
+from kafkalite.runtime.noop import never
 
 AVRO: Final = "AVRO"
 PROTOBUF: Final = "PROTOBUF"

@@ -15,7 +15,6 @@ from urllib.parse import parse_qsl, urlsplit
 
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import RecordTooLargeError, UnsupportedError
-from kafkalite.log import RepeatedLog
 from kafkalite.network.server.http.gate import gate_of
 from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.network.server.security.authorizer import ClientIdentity
@@ -25,6 +24,7 @@ from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAIL
 from kafkalite.registry.schema import parse_json
 from kafkalite.registry.schema_log import TOPIC, SchemaLog
 from kafkalite.registry.subjects import RegistryState
+from kafkalite.runtime.log import RepeatedLog
 
 PORT: Final = 8081
 """The default port of Confluent's registry."""

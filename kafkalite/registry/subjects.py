@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from kafkalite.formats.decoded import Registered
-from kafkalite.log import RepeatedLog
 from kafkalite.registry import schema
 from kafkalite.registry.api_error import SUBJECT_NOT_FOUND, VERSION_NOT_FOUND, ApiError
 from kafkalite.registry.schema import Fields
+from kafkalite.runtime.log import RepeatedLog
 
 rarely: Final = RepeatedLog("kafkalite.registry")
 Change = tuple[bytes, bytes | None]

@@ -10,7 +10,7 @@ exactly once, and `runner` does that for all queries.
 This package needs the extra `sql`.
 """
 
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 
 with Extra("SQL", "sql", error=ModuleNotFoundError):
     from kafkalite.sql.runner import QueryRunner

@@ -29,8 +29,8 @@ from kafkalite.errors import (
 from kafkalite.formats.decoded import entry
 from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC, Declaration
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
-from kafkalite.log import RepeatedLog
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.log import RepeatedLog
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
 from kafkalite.sql.window import NO_TIME

@@ -6,8 +6,8 @@ from typing import NoReturn
 
 from kafkalite import Store
 from kafkalite.errors import UnsupportedError
-from kafkalite.log import warn_caller
 from kafkalite.model import RowChange
+from kafkalite.runtime.log import warn_caller
 from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.output import RowOutput
 from kafkalite.sql.pipeline import Pipeline, log

@@ -29,8 +29,8 @@ from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import METADATA_COLUMNS
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
-from kafkalite.log import RepeatedLog
-from kafkalite.log import log as get_logger
+from kafkalite.runtime.log import RepeatedLog
+from kafkalite.runtime.log import log as get_logger
 from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Interruptible

@@ -9,7 +9,7 @@ import duckdb
 
 from kafkalite import Store
 from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.log import warn_caller
+from kafkalite.runtime.log import warn_caller
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Interruptible, add_table, connect

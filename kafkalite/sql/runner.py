@@ -9,7 +9,7 @@ from typing import Final, Literal, Self
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import ClosedError, ConfigError, ProducerFencedError, UnknownTopicError
 from kafkalite.formats.tables.declared import TOPIC
-from kafkalite.log import ERROR, Outage
+from kafkalite.runtime.log import ERROR, Outage
 from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
 from kafkalite.sql.commands import lag_of
 from kafkalite.sql.persistent import Run

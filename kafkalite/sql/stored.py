@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 from itertools import islice
 
-from kafkalite.common import enclosing
+from kafkalite.api import enclosing
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches, from_records, latest
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, SAMPLE_RECORDS, Layout, sample
 from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, offset_ranges, read_ranges

@@ -24,12 +24,12 @@ from typing import Any, Final, Protocol
 import lmdb
 import msgpack
 
-from kafkalite import interrupts
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.config import KIB
 from kafkalite.errors import ClosedError, KafkaliteError, StoreBusyError, StoreFullError
-from kafkalite.log import rarely
-from kafkalite.noop import do_nothing
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import rarely
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.commit import Committer
 from kafkalite.storage.index import index, index_map, key_index, ledger
 from kafkalite.storage.index.index import Index

@@ -1,16 +1,16 @@
 """The topic settings that restrict an append: limits on timestamps (KIP-937), required replicas, and forced flushes.
 
 The default limit on future timestamps applies to Kafka's Produce API, and to the topics that `config.max_future_ms`
-names. For those, a local commit leaves it to `common.encoder`, where a refusal affects no other record.
+names. For those, a local commit leaves it to `backend.encoder`, where a refusal affects no other record.
 """
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from kafkalite.common.encoder import too_far_ahead
-from kafkalite.common.operation import Append
-from kafkalite.common.scheduled import due_of_id
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import too_far_ahead
+from kafkalite.backend.operation import Append
+from kafkalite.backend.scheduled import due_of_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import InvalidTimestampError, TopicSettingsError
 from kafkalite.formats.records.batch import opened

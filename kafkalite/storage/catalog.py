@@ -37,10 +37,10 @@ import lmdb
 import msgpack
 
 from kafkalite import config
-from kafkalite.common.addresses import CATALOG_LOG as CATALOG_LOG  # noqa: PLC0414  (re-exported)
-from kafkalite.common.operation import Append
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, UnknownTopicError
+from kafkalite.formats.addresses import CATALOG_LOG as CATALOG_LOG  # noqa: PLC0414  (re-exported)
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS, SealedBatch
 from kafkalite.formats.records.native import Columns

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from kafkalite import config
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.storage import catalog
 from kafkalite.storage.commit import Decide

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.topic_state import log_ids_of
+from kafkalite.backend.topic_state import log_ids_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG

@@ -47,9 +47,9 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import accelerator, config, interrupts
-from kafkalite.common.operation import Append, Operation, Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite import accelerator, config
+from kafkalite.backend.operation import Append, Operation, Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     KafkaliteError,
     OutcomeUnknownError,
@@ -62,6 +62,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import SMALL_BYTES
+from kafkalite.runtime import interrupts
 from kafkalite.storage import append_rules, batch_reads, catalog, free_space, internal_logs, tombstones
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary

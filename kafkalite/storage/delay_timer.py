@@ -13,9 +13,9 @@ import weakref
 from functools import partial
 from typing import Final
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
-from kafkalite.log import Outage
+from kafkalite.runtime.log import Outage
 from kafkalite.storage import delayed
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine

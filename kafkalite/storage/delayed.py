@@ -21,10 +21,10 @@ from itertools import groupby, islice, takewhile
 from math import inf
 from typing import Final
 
-from kafkalite.common.encoder import RawColumns, TopicEncoder
-from kafkalite.common.operation import Append, Cancellation
-from kafkalite.common.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of, due_of_id
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import RawColumns, TopicEncoder
+from kafkalite.backend.operation import Append, Cancellation
+from kafkalite.backend.scheduled import MAX_DUE_MS, SUFFIX, Row, Scheduled, due_of, due_of_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import MIB
 from kafkalite.errors import InvalidTimestampError, NotScheduledError
 from kafkalite.formats.records import native

@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from kafkalite import interrupts
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
+from kafkalite.runtime import interrupts
 from kafkalite.stats import DiskUsage
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import retention

@@ -32,9 +32,9 @@ from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple
 
 import lmdb
 
-from kafkalite import accelerator, config, interrupts
-from kafkalite.common.operation import Append, Operation, Priority
-from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, TopicStates
+from kafkalite import accelerator, config
+from kafkalite.backend.operation import Append, Operation, Priority
+from kafkalite.backend.topic_state import MAX_CACHED_TOPICS, TopicState, TopicStates
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -51,8 +51,9 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.budget import current_budget
 from kafkalite.formats.records.compression import zstd_decompress_function
-from kafkalite.log import Outage, rarely
-from kafkalite.noop import do_nothing
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import Outage, rarely
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import catalog, opening, space, tombstones, unsealing
 from kafkalite.storage.allocator import Allocator, Effort
 from kafkalite.storage.commit import (

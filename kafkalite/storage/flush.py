@@ -24,7 +24,7 @@ from typing import Any, Final
 
 import lmdb
 
-from kafkalite import accelerator, interrupts
+from kafkalite import accelerator
 from kafkalite.errors import (
     ClosedError,
     CorruptRecordError,
@@ -33,6 +33,7 @@ from kafkalite.errors import (
     StoreFailedError,
     StoreFullError,
 )
+from kafkalite.runtime import interrupts
 from kafkalite.storage.commit import FAILED_PERMANENTLY, FixedObjects, flush_failed
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Index, Positions

@@ -13,7 +13,7 @@ from typing import Any, Final
 import lmdb
 import msgpack
 
-from kafkalite.common.operation import Operation, Priority
+from kafkalite.backend.operation import Operation, Priority
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import StoreFullError
 from kafkalite.storage.catalog import FIRST_USER_LOG

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgpack
 
 from kafkalite import config
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
 from kafkalite.storage.index import index, secondary

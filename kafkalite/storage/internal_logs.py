@@ -20,8 +20,8 @@ from typing import Final
 
 import lmdb
 
-from kafkalite.common.operation import Append, Prepared
-from kafkalite.common.scheduled import id_of
+from kafkalite.backend.operation import Append, Prepared
+from kafkalite.backend.scheduled import id_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import compression, native
 from kafkalite.formats.records.checksum import hash64

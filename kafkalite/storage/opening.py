@@ -50,8 +50,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite import interrupts
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.config import MIB
 from kafkalite.errors import (
     CorruptRecordError,
@@ -66,7 +65,8 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.formats.records.checksum import hash_parts
-from kafkalite.log import log
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import log
 from kafkalite.storage import catalog, recovery, space
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.index.index import Index

@@ -1,7 +1,7 @@
 """The preconditions of a commit: that a log ends at an expected offset, or that a key's last record is there."""
 
-from kafkalite.common.operation import NO_RECORD, Expectation
-from kafkalite.common.topic_state import TopicState, require_key_index
+from kafkalite.backend.operation import NO_RECORD, Expectation
+from kafkalite.backend.topic_state import TopicState, require_key_index
 from kafkalite.errors import OffsetConflictError
 from kafkalite.storage.snapshot import Snapshot
 

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.operation import Append, Prepared
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Prepared
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX, KIB
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import CODEC_BITS, MAGIC_NATIVE, SealedBatch, with_producer

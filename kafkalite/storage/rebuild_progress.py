@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from kafkalite.errors import StoreBusyError
-from kafkalite.log import log, progress_display, warn_visibly
+from kafkalite.runtime.log import log, progress_display, warn_visibly
 from kafkalite.system import clock, shared_page
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import ProcessLock

@@ -11,8 +11,8 @@ retires one that the counter misses because it has no page, or because the host 
 import contextlib
 from pathlib import Path
 
-from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal.place import place_at
 from kafkalite.system.shared_page import ARMED_MASK, SharedPage, read_leftover_page
 from kafkalite.system.wakeup import Wakeup

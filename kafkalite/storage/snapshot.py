@@ -15,8 +15,8 @@ from typing import Final
 import lmdb
 
 from kafkalite import accelerator
-from kafkalite.common.operation import Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.index import index, key_index, ledger, replacements, secondary
 from kafkalite.storage.index.index import LOCKS, MEMBERS, BatchRow, Positions, ProducerState

@@ -29,7 +29,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.config import INT64_MAX, KIB, MIB
 from kafkalite.errors import StoreFullError
 from kafkalite.storage import space_rules

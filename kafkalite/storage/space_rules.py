@@ -9,7 +9,7 @@ that has been granted for a segment or checkpoint that is not written yet.
 
 from typing import Final, NamedTuple
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.config import KIB, MIB
 from kafkalite.storage.index.reader_table import LOCK_FILE_SIZE
 from kafkalite.storage.journal import segment

@@ -24,11 +24,11 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite import interrupts
-from kafkalite.common.topic_state import MAX_LISTED_PARTITIONS, log_ids_of
+from kafkalite.backend.topic_state import MAX_LISTED_PARTITIONS, log_ids_of
 from kafkalite.errors import CorruptRecordError, UnknownTopicError, UnsupportedError
 from kafkalite.formats.records import batch, control, native
 from kafkalite.formats.records.envelope import CONTROL, HEADER_SIZE, NO_PRODUCER, TRANSACTIONAL, parse
+from kafkalite.runtime import interrupts
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.storage import batch_reads
 from kafkalite.storage.batch_reads import UnreadableBatchError, retrying

@@ -7,7 +7,7 @@ from typing import Final
 
 import lmdb
 
-from kafkalite.common.operation import Append, Operation, Priority
+from kafkalite.backend.operation import Append, Operation, Priority
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.storage.catalog import FIRST_USER_LOG

@@ -5,7 +5,7 @@ All other code trusts the rows of the index. Only fixed limits apply, because a 
 write. Facts, fields, settings and kinds of records that this version does not know are ignored.
 
 A *fact* is a record of the catalog (`storage.catalog`). A *shape* describes the values that are valid
-(`common.shapes`): a type, a range, a tuple of shapes, a list with the shape of all items, or a predicate.
+(`formats.shapes`): a type, a range, a tuple of shapes, a list with the shape of all items, or a predicate.
 """
 
 from bisect import bisect_left, insort
@@ -17,13 +17,13 @@ from typing import Any, Final
 import msgpack
 
 from kafkalite import config
-from kafkalite.common.credentials import ITERATIONS
-from kafkalite.common.scheduled import SUFFIX, check_row
-from kafkalite.common.shapes import INT64, NATURAL, fits, require
-from kafkalite.common.topic_state import check_description
+from kafkalite.backend.credentials import ITERATIONS
+from kafkalite.backend.scheduled import SUFFIX, check_row
+from kafkalite.backend.topic_state import check_description
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, compression, native
 from kafkalite.formats.records.envelope import MAGIC_NATIVE, Envelope, parse
+from kafkalite.formats.shapes import INT64, NATURAL, fits, require
 from kafkalite.model import Acl
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, LOG_ID_LIMIT
 from kafkalite.storage.index.index import OFFSET_MAX

@@ -22,8 +22,8 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Final, TypeVar
 
-from kafkalite import interrupts
-from kafkalite.log import rarely
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import rarely
 from kafkalite.system import clock, disk, greenlets
 
 IDLE_SECONDS: Final = 5.0

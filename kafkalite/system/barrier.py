@@ -19,8 +19,9 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Final
 
-from kafkalite import accelerator, interrupts
+from kafkalite import accelerator
 from kafkalite.errors import UnsupportedError
+from kafkalite.runtime import interrupts
 
 _MEMORY_ORDER_SEQ_CST: Final = 5
 _FUTEX_WAKE_PRIVATE: Final = 129

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kafkalite.errors import ConfigError
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 from kafkalite.system import greenlets
 from kafkalite.system.platform import native
 

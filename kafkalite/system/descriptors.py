@@ -10,8 +10,8 @@ import os
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar
 
-from kafkalite import interrupts
 from kafkalite.errors import StoreLocationError
+from kafkalite.runtime import interrupts
 
 STANDARD: Final = range(3)
 """The descriptors of standard input, output and error."""

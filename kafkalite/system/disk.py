@@ -26,7 +26,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, cast
 
-from kafkalite import accelerator, interrupts
+from kafkalite import accelerator
 from kafkalite.errors import (
     KafkaliteError,
     NotAStoreError,
@@ -36,6 +36,7 @@ from kafkalite.errors import (
     StoreLocationError,
     StorePermissionError,
 )
+from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess
 from kafkalite.system.platform import native

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from kafkalite.log import log
+from kafkalite.runtime.log import log
 
 PREFIX: Final = "kafkalite-"
 _dead_services: set[str] = set()

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 from kafkalite.system import clock, signals
 
 REAP_SECONDS: Final = 0.5

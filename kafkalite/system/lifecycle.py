@@ -39,10 +39,10 @@ from collections.abc import Callable
 from types import FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
-from kafkalite import interrupts
 from kafkalite.errors import DeliveryError, InterruptedCallError, KafkaTimeoutError, StoreFailedError
-from kafkalite.noop import do_nothing
-from kafkalite.scalars import plain_arguments
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import do_nothing
+from kafkalite.runtime.scalars import plain_arguments
 from kafkalite.system import background, clock, disk
 
 F = TypeVar("F", bound=Callable[..., Any])

@@ -40,9 +40,9 @@ from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
-from kafkalite import interrupts
 from kafkalite.errors import ClosedError, StoreBusyError
-from kafkalite.noop import do_nothing
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.processes import Process

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any, BinaryIO, Final, TextIO
 
-from kafkalite.log import log_text
+from kafkalite.runtime.log import log_text
 
 FORMAT: Final = "[%(asctime)s] [PID %(process)d] [%(name)s] [%(levelname)s] %(message)s"
 MAX_PENDING: Final = 1 << 16

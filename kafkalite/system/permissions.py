@@ -4,7 +4,7 @@ import stat
 from pathlib import Path
 from typing import Final
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 from kafkalite.system import disk
 from kafkalite.system.access import NAMES, READ_WRITE_BITS, ROOT_UID, FileAccess, RequiredPermission
 from kafkalite.system.platform import native

@@ -23,7 +23,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 
 if sys.platform == "win32":
     from kafkalite.system import windows_jobs

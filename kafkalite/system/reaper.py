@@ -27,7 +27,7 @@ class Reaper:
     def __init__(self) -> None:
         import subprocess  # noqa: PLC0415  (the script does not need these)
 
-        from kafkalite.interpreter import helper_command  # noqa: PLC0415
+        from kafkalite.runtime.interpreter import helper_command  # noqa: PLC0415
 
         command = helper_command(__name__, "-S")
         self._process: Any = subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)  # noqa: S603

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from kafkalite import interrupts
 from kafkalite.errors import StorePermissionError
+from kafkalite.runtime import interrupts
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
 from kafkalite.system.platform import native

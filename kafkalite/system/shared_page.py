@@ -43,9 +43,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.errors import StoreFailedError
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.runtime import interrupts
 from kafkalite.system import disk, machine, processes
 
 FILE_NAME: Final = "page"

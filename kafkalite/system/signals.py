@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Final
 
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system.platform import native
 
 WAIT_SECONDS: Final = 0.25

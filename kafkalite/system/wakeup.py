@@ -37,8 +37,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
+from kafkalite.runtime import interrupts
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.platform import Receiver, native

@@ -26,9 +26,9 @@ from kafkalite import Store
 from kafkalite.api.handle import refusing_writes
 from kafkalite.config import ConfigMapping, without_login
 from kafkalite.errors import ConfigError
-from kafkalite.habits import AnswersHabits
-from kafkalite.log import has_handlers, plural
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import has_handlers, plural
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.tasks.connection import Connection
 from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.cron import Schedule

@@ -29,8 +29,9 @@ from zoneinfo import ZoneInfo
 import msgspec
 from cronsim import CronSim, CronSimError
 
-from kafkalite import KafkaliteError, Transaction, interrupts
+from kafkalite import KafkaliteError, Transaction
 from kafkalite.errors import ConfigError
+from kafkalite.runtime import interrupts
 from kafkalite.tasks.logs import rarely
 from kafkalite.tasks.state import TaskState, Time, canceled, encode, now
 from kafkalite.tasks.task_store import TaskStore

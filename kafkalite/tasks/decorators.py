@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 
 
 class NotCalledError(Exception):

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kafkalite.log import RepeatedLog, log
+from kafkalite.runtime.log import RepeatedLog, log
 
 logger: Final = log("kafkalite.tasks")
 rarely: Final = RepeatedLog(logger.name)

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.errors import ConfigError
-from kafkalite.extras import Extra
-from kafkalite.log import log
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import log
 from kafkalite.system import init_process
 from kafkalite.tasks.stopping import Stopper
 

@@ -11,8 +11,8 @@ from typing import (
 )
 
 from kafkalite.errors import KafkaTimeoutError, TaskFailedError, TaskNotFoundError
-from kafkalite.habits import AnswersHabits
-from kafkalite.log import log_text
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import log_text
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import READS, DedicatedThread, in_this_context
 from kafkalite.tasks.connection import Connection

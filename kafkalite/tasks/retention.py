@@ -19,7 +19,7 @@ import msgspec
 from kafkalite import KafkaliteError, Record, ScheduledRecord, Transaction
 from kafkalite.api.transaction import use_reserve
 from kafkalite.errors import NotScheduledError, StorePermissionError
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 from kafkalite.tasks.logs import logger, rarely
 from kafkalite.tasks.state import EPOCH, MILLISECOND, TaskState, Time, decode, now
 from kafkalite.tasks.topics import MAX_TTL, TaskTopics, id_of, key_of

@@ -29,10 +29,10 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
+from kafkalite.api import interception
+from kafkalite.api.interception import AttemptInfo, Interception
 from kafkalite.api.store import refuse_inside_transaction
-from kafkalite.common import interception
-from kafkalite.common.interception import AttemptInfo, Interception
-from kafkalite.common.unstored_sends import temporary_barrier
+from kafkalite.api.writing.unstored_sends import temporary_barrier
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.tasks import unique_keys, worker_notes

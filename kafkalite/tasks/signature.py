@@ -23,11 +23,11 @@ from typing import Any, Final, NamedTuple, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from kafkalite import interrupts
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError
 from kafkalite.formats.serde.codecs import Codec, explain
 from kafkalite.formats.serde.hints import class_of, is_model, members, walk
 from kafkalite.formats.serde.validation import parts_of
+from kafkalite.runtime import interrupts
 from kafkalite.tasks.conversion import codec_of, json_form
 from kafkalite.tasks.decorators import Supplied, supplied_arguments
 from kafkalite.tasks.logs import rarely

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Meta, Raw
 from msgspec.structs import replace
 
-from kafkalite.common import interception
+from kafkalite.api import interception
 from kafkalite.errors import RecordTooLargeError, TaskCanceledError, text_of
 from kafkalite.system import clock
 

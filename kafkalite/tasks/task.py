@@ -18,9 +18,10 @@ from typing import (
 )
 
 import kafkalite
-from kafkalite import Backoff, Transaction, interrupts
+from kafkalite import Backoff, Transaction
 from kafkalite.errors import ConfigError
-from kafkalite.habits import AnswersHabits
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.system.loop.threads import in_this_context
 from kafkalite.tasks.context import TaskContext, task_transactions
 from kafkalite.tasks.decorators import call_opaque

@@ -34,7 +34,7 @@ from kafkalite.api.store import refuse_inside_transaction
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
 from kafkalite.api.writing.atomic_append import Write, append_atomically
 from kafkalite.errors import ConfigError, NotScheduledError, StoreFullError
-from kafkalite.noop import always, never
+from kafkalite.runtime.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
 from kafkalite.tasks import counting, retention, unique_keys

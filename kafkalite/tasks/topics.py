@@ -22,11 +22,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from kafkalite import Record, Store, Topic, Transaction, interrupts
+from kafkalite import Record, Store, Topic, Transaction
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.store import supports_key_index
 from kafkalite.api.topic import without_interceptors
-from kafkalite.common.enclosing import may_be_enclosed
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
+from kafkalite.runtime import interrupts
 from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
 T = TypeVar("T")

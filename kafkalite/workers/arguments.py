@@ -16,9 +16,9 @@ from typing import Any, Final, Literal, TypedDict, get_origin
 
 from kafkalite.api.consumer_group import ConsumerGroup
 from kafkalite.api.share_group import ShareGroup
-from kafkalite.common.backoff import Backoff, backoff_of
 from kafkalite.errors import ConfigError
-from kafkalite.interpreter import prepare_workers
+from kafkalite.runtime.interpreter import prepare_workers
+from kafkalite.system.backoff import Backoff, backoff_of
 from kafkalite.workers.messages import Handling, Job
 
 WORKER_NAME: Final = "kafkalite-worker-"

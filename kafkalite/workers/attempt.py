@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
-from kafkalite.common.send_owners import SendOwner
+from kafkalite.api.writing.send_owners import SendOwner
 from kafkalite.model import Record
-from kafkalite.noop import always, do_nothing
+from kafkalite.runtime.noop import always, do_nothing
 from kafkalite.system import clock
 from kafkalite.workers.failures import AttemptFailure, failure_of
 from kafkalite.workers.memory import Seat

@@ -7,11 +7,11 @@ workers, from another pool, or from dead members whose sessions have yet to expi
 import logging
 from typing import Any, Final
 
-from kafkalite.backend import Backend, Member
-from kafkalite.common.backoff import Backoff
-from kafkalite.log import plural
+from kafkalite.backend.protocols import Backend, Member
 from kafkalite.model import TopicPartition
+from kafkalite.runtime.log import plural
 from kafkalite.system import clock
+from kafkalite.system.backoff import Backoff
 from kafkalite.workers.link import SupervisorLink
 
 CHECK_BACKOFF: Final = Backoff(initial=0.01, factor=1.5, maximum=0.5, jitter=0)

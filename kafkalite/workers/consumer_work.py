@@ -30,14 +30,14 @@ from kafkalite.api.consumer_group import Callback, ConsumerGroup
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.retries import expires_within
 from kafkalite.api.store import Store
-from kafkalite.backend import MemberOffsets, Subscription
-from kafkalite.common import retry_note, wait_notes
-from kafkalite.common.backoff import Backoff
+from kafkalite.backend import retry_note, wait_notes
+from kafkalite.backend.protocols import MemberOffsets, Subscription
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
-from kafkalite.log import rarely
 from kafkalite.model import Record, TopicPartition
-from kafkalite.noop import always
+from kafkalite.runtime.log import rarely
+from kafkalite.runtime.noop import always
 from kafkalite.system import clock
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import finished_note
 from kafkalite.workers.attempt import Attempt

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from kafkalite.api.share_group import ShareGroup
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock, process_tree
 from kafkalite.workers.in_flight import Call
 from kafkalite.workers.messages import CancelRequest

@@ -14,7 +14,7 @@ from typing import Final
 from kafkalite.api.store import Store
 from kafkalite.config import MIB
 from kafkalite.errors import DeliveryError, OffsetOutOfRangeError
-from kafkalite.noop import always
+from kafkalite.runtime.noop import always
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.executors import Executor

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from queue import SimpleQueue
 from typing import Final, Protocol
 
-from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.api.writing.unstored_sends import unstored_sends
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.handler import Handler
 from kafkalite.workers.link import SupervisorLink

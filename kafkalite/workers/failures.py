@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
-from kafkalite.common.backoff import Backoff
 from kafkalite.errors import text_of
+from kafkalite.system.backoff import Backoff
 
 _RETRY_SIGNALS: Final = (RetryAfter, Defer, DoNotRetry)
 """The exceptions with which a handler controls its retries."""

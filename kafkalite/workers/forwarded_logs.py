@@ -12,8 +12,8 @@ import traceback
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kafkalite import interrupts
-from kafkalite.log import has_handlers
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import has_handlers
 from kafkalite.system import lifecycle
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import ForwardedLog

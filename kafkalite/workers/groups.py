@@ -20,10 +20,17 @@ from kafkalite.api.groups.failed_jobs import dead_letter_topic
 from kafkalite.api.groups.subscription import check_topics, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.share_group import ShareGroup
-from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType, Backend, Exchange, ShareConfig
-from kafkalite.catch_up import GroupLaps
-from kafkalite.common.scheduled import due_of
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.catch_up import GroupLaps
+from kafkalite.backend.protocols import (
+    MAX_DELIVERY_COUNT,
+    Acknowledgement,
+    AcknowledgeType,
+    Backend,
+    Exchange,
+    ShareConfig,
+)
+from kafkalite.backend.scheduled import due_of
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConcurrentUseError,
@@ -36,9 +43,9 @@ from kafkalite.errors import (
     WorkerError,
 )
 from kafkalite.formats.records.dead_letter import with_traceback
-from kafkalite.log import log, warn_caller
 from kafkalite.model import TopicPartition
-from kafkalite.noop import never
+from kafkalite.runtime.log import log, warn_caller
+from kafkalite.runtime.noop import never
 from kafkalite.system import clock, signals
 from kafkalite.system.member_file import new_pool_id
 from kafkalite.workers import recall

@@ -14,9 +14,9 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Final
 
-from kafkalite.common import interception
-from kafkalite.common.interception import Interception
-from kafkalite.common.send_owners import context_owner
+from kafkalite.api import interception
+from kafkalite.api.interception import Interception
+from kafkalite.api.writing.send_owners import context_owner
 from kafkalite.model import Record
 from kafkalite.system import clock
 from kafkalite.workers import recall

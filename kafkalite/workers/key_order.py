@@ -26,8 +26,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kafkalite.backend import Fetched, Member
-from kafkalite.common.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
+from kafkalite.api.writing.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
+from kafkalite.backend.protocols import Fetched, Member
 from kafkalite.config import MIB
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns

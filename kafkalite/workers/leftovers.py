@@ -26,7 +26,7 @@ from contextvars import Context, ContextVar
 from multiprocessing.process import BaseProcess
 from typing import Any, Final, Self
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 from kafkalite.system import processes
 from kafkalite.system.loop import threads
 

@@ -21,8 +21,8 @@ from contextlib import suppress
 from typing import Final, Self
 
 from kafkalite.errors import ClosedError, ConfigError
-from kafkalite.log import log
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.log import log
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock, lifecycle
 from kafkalite.workers.arguments import WORKER_NAME
 from kafkalite.workers.groups import AnyGroup

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from kafkalite import interrupts
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.model import TopicPartition
-from kafkalite.noop import do_nothing
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import signals
 from kafkalite.system.clock import Deadline
 from kafkalite.workers.memory import WorkerMemory

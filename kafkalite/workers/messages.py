@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from kafkalite.backend import MAX_DELIVERY_COUNT, Backend, ShareConfig, Subscription
-from kafkalite.common.backoff import Backoff
-from kafkalite.common.interception import AttemptInfo
+from kafkalite.api.interception import AttemptInfo
+from kafkalite.backend.protocols import MAX_DELIVERY_COUNT, Backend, ShareConfig, Subscription
 from kafkalite.model import Record, TopicPartition
+from kafkalite.system.backoff import Backoff
 from kafkalite.workers.memory import MAX_NAME_BYTES
 
 RecordPosition = tuple[str, int, int]

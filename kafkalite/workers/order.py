@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Hashable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
-from kafkalite.backend import Fetched, Member
+from kafkalite.backend.protocols import Fetched, Member
 
 Ends = Mapping[Any, int] | None
 PrepareTake = Callable[[Hashable], int]

@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 from kafkalite.api.groups.batch_timer import BatchTimer
-from kafkalite.backend import Member
+from kafkalite.backend.protocols import Member
 from kafkalite.system import clock
 from kafkalite.workers.order import Ends, PrepareTake, Taken
 

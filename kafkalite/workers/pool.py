@@ -15,11 +15,11 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, Literal, Unpack
 
+from kafkalite.api import enclosing
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
-from kafkalite.common import enclosing
 from kafkalite.errors import ConfigError
-from kafkalite.log import end_silence
+from kafkalite.runtime.log import end_silence
 from kafkalite.system import greenlets, init_process
 from kafkalite.workers import time_limits
 from kafkalite.workers.arguments import (

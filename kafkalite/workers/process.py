@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping
 from queue import SimpleQueue
 from typing import Any, Final
 
-from kafkalite import interrupts
 from kafkalite.model import TopicPartition
+from kafkalite.runtime import interrupts
 from kafkalite.system import clock, descriptors, process_tree, signals
 from kafkalite.workers import worker
 from kafkalite.workers.arguments import WORKER_NAME

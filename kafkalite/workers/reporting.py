@@ -9,10 +9,10 @@ import sys
 import warnings
 from typing import Final
 
-from kafkalite.common import interception
-from kafkalite.common.interception import AttemptInfo
+from kafkalite.api import interception
+from kafkalite.api.interception import AttemptInfo
 from kafkalite.errors import WorkerError
-from kafkalite.log import RepeatedLog, log, log_text, printable
+from kafkalite.runtime.log import RepeatedLog, log, log_text, printable
 from kafkalite.workers.failures import AttemptFailure
 from kafkalite.workers.forwarded_logs import FAILURE_LOGGER, handlers_of
 from kafkalite.workers.link import SupervisorLink

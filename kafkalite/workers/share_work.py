@@ -20,13 +20,13 @@ from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.retries import MIN_DEFERRAL
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.store import Store
-from kafkalite.backend import Acknowledgement, AcknowledgeType, Backend, Exchange, ShareConfig
-from kafkalite.common.backoff import Backoff
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType, Backend, Exchange, ShareConfig
 from kafkalite.errors import ConfigError, InvalidRecordStateError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import undecodable, with_traceback
 from kafkalite.model import Record, ShareRecord, TopicPartition
-from kafkalite.noop import always
+from kafkalite.runtime.noop import always
 from kafkalite.system import clock
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import recall
 from kafkalite.workers.attempt import Attempt

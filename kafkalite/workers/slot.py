@@ -3,8 +3,8 @@
 from collections import Counter
 from typing import Final, Literal, NamedTuple
 
-from kafkalite.common.backoff import Backoff
 from kafkalite.system import clock
+from kafkalite.system.backoff import Backoff
 from kafkalite.workers.messages import RecordPosition
 from kafkalite.workers.process import WorkerProcess
 

@@ -18,7 +18,7 @@ from traceback import FrameSummary
 from types import FrameType
 from typing import Any, Final
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors
 
 HEADER: Final = "Stack (most recent call last):\n"

@@ -31,12 +31,12 @@ from itertools import islice
 from multiprocessing.connection import wait
 from typing import Any, Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.api.groups.subscription import CHOICES
-from kafkalite.common.calls import within
+from kafkalite.backend.calls import within
 from kafkalite.errors import KafkaliteError, WorkerError, text_of
-from kafkalite.log import RepeatedLog, log, log_text, printable
 from kafkalite.model import TopicPartition
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import RepeatedLog, log, log_text, printable
 from kafkalite.system import clock, descriptors, disk, init_process, process_tree, processes, signals
 from kafkalite.system.clock import Deadline
 from kafkalite.system.reaper import Reaper

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import stacks

@@ -10,7 +10,7 @@ from typing import Any, Final
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.store import Store
 from kafkalite.api.transaction import Transaction, TransactionPhase, begin_without_block
-from kafkalite.backend import MemberOffsets
+from kafkalite.backend.protocols import MemberOffsets
 from kafkalite.config import MIB
 from kafkalite.errors import KafkaliteError, TransactionStateError
 

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
 from kafkalite.api.retries import EXPIRES, expires_within
-from kafkalite.common.unstored_sends import SendBarrier
+from kafkalite.api.writing.unstored_sends import SendBarrier
 from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.failures import AttemptFailure
 from kafkalite.workers.link import SupervisorLink

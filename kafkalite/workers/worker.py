@@ -33,11 +33,11 @@ from contextlib import (
 from functools import partial
 from typing import Any, Final
 
+from kafkalite.api import interception
 from kafkalite.api.handle import Handle
 from kafkalite.api.store import Store
-from kafkalite.common import interception
 from kafkalite.errors import ConfigError
-from kafkalite.log import traceback_text
+from kafkalite.runtime.log import traceback_text
 from kafkalite.system import process_tree, signals
 from kafkalite.workers import forwarded_logs
 from kafkalite.workers.arguments import check_signature

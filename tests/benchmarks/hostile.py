@@ -23,9 +23,9 @@ from typing import Any, NamedTuple
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
-from kafkalite.common.scheduled import new_id
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append
+from kafkalite.backend.scheduled import new_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.compression import ZSTD
 from kafkalite.network.protocol.api import Api

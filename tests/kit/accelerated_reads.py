@@ -22,7 +22,7 @@ import msgpack
 import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Fetched
+from kafkalite.backend.protocols import Fetched
 from kafkalite.formats.records import batch, compression, envelope, native, runs
 from kafkalite.formats.records.checksum import batch_digest, hash64
 from kafkalite.storage.index import index

@@ -25,7 +25,7 @@ from confluent_kafka import schema_registry
 import kafkalite
 from kafkalite import Acl, Store, TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.formats.records import compression, dead_letter, envelope, kafka_v2
 from kafkalite.mirror import Mirror
 from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest

@@ -118,13 +118,13 @@ class Limit(NamedTuple):
 LIMITS = (
     Limit(
         "partitions per topic",
-        "kafkalite.common.topic_state:MAX_PARTITIONS",
+        "kafkalite.backend.topic_state:MAX_PARTITIONS",
         "",
         "`ConfigError`",
     ),
     Limit(
         "partitions in one Metadata response, or one call of `partition_stats()`",
-        "kafkalite.common.topic_state:MAX_LISTED_PARTITIONS",
+        "kafkalite.backend.topic_state:MAX_LISTED_PARTITIONS",
         "",
         "error 44, POLICY_VIOLATION, for the other topics; `UnsupportedError`",
     ),
@@ -192,7 +192,7 @@ LIMITS = (
     ),
     Limit(
         "size of an `append_many` batch",
-        "kafkalite.common.encoder:BATCH_BYTES",
+        "kafkalite.backend.encoder:BATCH_BYTES",
         "bytes",
         "it is split into several batches in one commit",
     ),

@@ -33,7 +33,7 @@ OPTIONAL = (
     "pytest_plugin.py",
 )
 PLATFORM_MODULES = {f"kafkalite.system.platforms.{name}" for name in ("linux", "darwin", "posix", "windows")}
-LIBRARY_TESTS = ("api", "aio", "common", "formats", "local", "storage", "system")
+LIBRARY_TESTS = ("api", "aio", "backend", "formats", "local", "storage", "system")
 
 
 def test_nothing_subclasses_a_public_class() -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from kafkalite import extras
 from kafkalite.errors import UnsupportedError
+from kafkalite.runtime import extras
 
 ROOT = Path(__file__).parents[2]
 MAIN = "from kafkalite.__main__ import main; sys.argv[1:] = {}; main()"

@@ -20,7 +20,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import control, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME

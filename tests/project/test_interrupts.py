@@ -1,4 +1,4 @@
-"""No `except` clause mistakes a signal handler's exception for a system call's: see `kafkalite.interrupts`."""
+"""No `except` clause mistakes a signal handler's exception for a system call's: see `kafkalite.runtime.interrupts`."""
 
 import ast
 import builtins

@@ -113,7 +113,7 @@ assert "ShareGroup" in dir(kafkalite)
 
 def test_what_is_logged_is_silent_until_the_user_configures_it() -> None:
     code = """
-from kafkalite.log import log
+from kafkalite.runtime.log import log
 log().getChild("workers").error("nobody is to see this")
 import logging
 assert len(logging.getLogger("kafkalite").handlers) == 1

@@ -13,7 +13,7 @@ from types import ModuleType
 
 import pytest
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.local.share_groups import membership, state
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.cleaner import key_index_size

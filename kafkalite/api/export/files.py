@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from kafkalite import interrupts
 from kafkalite.formats.row_text import csv_line
+from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors, disk, permissions
 from kafkalite.system.access import FileAccess
 

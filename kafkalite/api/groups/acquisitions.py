@@ -10,7 +10,7 @@ The next acquisition writes the pending acknowledgements; without one, the backg
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work
 needs few commits. Ready records that were never delivered return to the group, and that delivery does not count.
 
-An acknowledgement that finishes a record waits for the earlier sends of this process (`common.unstored_sends`). The
+An acknowledgement that finishes a record waits for the earlier sends of this process (`api.writing.unstored_sends`). The
 member acquires no records meanwhile.
 
 Sends are numbered in order. `sends.holds_back(number)` tells whether any up to that number is unstored or has failed,
@@ -30,7 +30,9 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
-from kafkalite.backend import (
+from kafkalite.api.writing.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
+from kafkalite.backend import calls
+from kafkalite.backend.protocols import (
     Acknowledgement,
     AcknowledgeType,
     AcquiredBatch,
@@ -40,8 +42,6 @@ from kafkalite.backend import (
     ShareEnds,
     Source,
 )
-from kafkalite.common import calls
-from kafkalite.common.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
 from kafkalite.errors import (
     ClosedError,
     DeserializationError,
@@ -51,9 +51,9 @@ from kafkalite.errors import (
     text_of,
 )
 from kafkalite.formats.records.dead_letter import undecodable
-from kafkalite.log import Outage, rarely
 from kafkalite.model import Record, ShareRecord, TopicPartition
-from kafkalite.noop import never
+from kafkalite.runtime.log import Outage, rarely
+from kafkalite.runtime.noop import never
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait

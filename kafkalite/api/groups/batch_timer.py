@@ -8,8 +8,8 @@ from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from kafkalite.backend import Member
-from kafkalite.common import wait_notes
+from kafkalite.backend import wait_notes
+from kafkalite.backend.protocols import Member
 from kafkalite.errors import KafkaliteError
 from kafkalite.system.clock import Deadline
 

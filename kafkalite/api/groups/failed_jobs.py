@@ -11,8 +11,8 @@ from typing import Final
 
 from kafkalite.api.groups.subscription import check_dead_letter, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
-from kafkalite.backend import Backend, ShareConfig
-from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.backend.protocols import Backend, ShareConfig
+from kafkalite.backend.topic_state import TopicState, check_name
 from kafkalite.errors import (
     ConfigError,
     InvalidTopicError,
@@ -21,7 +21,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.log import warn_visibly
+from kafkalite.runtime.log import warn_visibly
 
 SUFFIX: Final = ".dead-letters"
 RETENTION_MS: Final = 30 * 24 * 60 * 60 * 1000

@@ -8,7 +8,7 @@ returns None, so `filterfalse` yields the offset. Thus the offset is stored befo
 Python code runs.
 
 Once a transaction has begun, the loop may be inside it. So the rest of the run takes its offsets from a Python function
-that checks each request first (`common.enclosing`).
+that checks each request first (`api.enclosing`).
 """
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -17,7 +17,7 @@ from operator import length_hint
 from typing import Any, Final, Self
 
 from kafkalite.api.batches import RecordBatch
-from kafkalite.backend import Fetched
+from kafkalite.backend.protocols import Fetched
 from kafkalite.model import Record
 
 _new_tuple: Final[Callable[..., Any]] = tuple.__new__

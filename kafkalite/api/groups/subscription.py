@@ -6,13 +6,13 @@ from typing import Any, Final
 
 from kafkalite import config
 from kafkalite.api.topic import Topic
-from kafkalite.backend import Backend, Subscription
-from kafkalite.common.topic_state import check_name
+from kafkalite.backend.protocols import Backend, Subscription
+from kafkalite.backend.topic_state import check_name
 from kafkalite.config import ConfigMapping
 from kafkalite.errors import ConfigError, StorePermissionError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.serde import BatchSerde
-from kafkalite.log import log
+from kafkalite.runtime.log import log
 
 CHOICES: Final = "on_error='skip', or dead_letter=TOPIC"
 """The alternatives that an error about a record suggests."""

@@ -6,14 +6,14 @@ This has the outcomes of a `Transaction`, but no reads, delays, deliveries or in
 from collections.abc import Sequence
 from typing import Any, cast
 
+from kafkalite.api import enclosing
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.store import Store
 from kafkalite.api.topic import Topic
 from kafkalite.api.writing import write_order
-from kafkalite.backend import Commit
-from kafkalite.common import enclosing
-from kafkalite.common.operation import Append, Expectation
-from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.api.writing.unstored_sends import unstored_sends
+from kafkalite.backend.operation import Append, Expectation
+from kafkalite.backend.protocols import Commit
 from kafkalite.local.writer import LocalWriter
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline

@@ -10,8 +10,8 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from kafkalite.api.writing.delivery import Delivery, PendingBatch, tokens
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.system import clock
 
 

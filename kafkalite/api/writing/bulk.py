@@ -11,11 +11,11 @@ from collections.abc import Iterable, Iterator, MappingView, Sequence
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
-from kafkalite.common.encoder import checked_column
+from kafkalite.backend.encoder import checked_column
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde import BatchSerde, serialize_column
-from kafkalite.log import plural
 from kafkalite.model import Raw
+from kafkalite.runtime.log import plural
 
 FIRST_STEP_RECORDS: Final = 8
 MAX_STEP_RECORDS: Final = 256

@@ -19,10 +19,10 @@ from typing import Any, Final
 
 from kafkalite.api.writing.callbacks import Callbacks
 from kafkalite.api.writing.delivery import PendingBatch
-from kafkalite.backend import Commit, Writer
-from kafkalite.common import calls
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend import calls
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.protocols import Commit, Writer
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     InterruptedCallError,
     KafkaliteError,
@@ -30,7 +30,7 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
-from kafkalite.log import Outage, plural
+from kafkalite.runtime.log import Outage, plural
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline

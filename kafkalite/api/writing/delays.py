@@ -9,15 +9,15 @@ from typing import Any, Final, NamedTuple
 from kafkalite.api.batches import decode_records
 from kafkalite.api.positions import timestamp_of
 from kafkalite.api.writing.delivery import NO_OFFSET
-from kafkalite.backend import Fetched, Source, Writer
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.operation import Cancellation
-from kafkalite.common.scheduled import MAX_DUE_MS, Row, Scheduled, due_of, id_of
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.operation import Cancellation
+from kafkalite.backend.protocols import Fetched, Source, Writer
+from kafkalite.backend.scheduled import MAX_DUE_MS, Row, Scheduled, due_of, id_of
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError
 from kafkalite.formats.records.native import Columns
 from kafkalite.model import ScheduledRecord
-from kafkalite.scalars import plain
+from kafkalite.runtime.scalars import plain
 from kafkalite.system import clock
 
 NS_PER_MS: Final = 1_000_000

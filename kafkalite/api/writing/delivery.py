@@ -6,7 +6,7 @@ has a `PendingGroup` of batches instead, and no token.
 
 The failure of a record is *reported* once its delivery has returned the error, so that `Producer.close` need not raise
 it. The error is also *taken* if that happened outside a callback. Until then, the failure keeps the groups of this
-process from storing their progress (`common.unstored_sends`).
+process from storing their progress (`api.writing.unstored_sends`).
 """
 
 import itertools
@@ -16,20 +16,20 @@ from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast, final
 
-from kafkalite.backend import Backend, Commit
-from kafkalite.common import enclosing
-from kafkalite.common.encoder import RawColumns, TopicEncoder
-from kafkalite.common.operation import Append
-from kafkalite.common.send_owners import SendOwner
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.unstored_sends import unstored_sends
+from kafkalite.api import enclosing
+from kafkalite.api.writing.send_owners import SendOwner
+from kafkalite.api.writing.unstored_sends import unstored_sends
+from kafkalite.backend.encoder import RawColumns, TopicEncoder
+from kafkalite.backend.operation import Append
+from kafkalite.backend.protocols import Backend, Commit
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.formats.records.native import NO_HEADERS
-from kafkalite.habits import AnswersHabits
-from kafkalite.log import rarely
 from kafkalite.model import OffsetRanges, Record, RecordMetadata
-from kafkalite.scalars import plain
+from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import rarely
+from kafkalite.runtime.scalars import plain
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -503,7 +503,7 @@ class PendingBatch:
 
 
 class BatchSend:
-    """A producer's batch, as the groups of this process see it: a `Send` of `common.unstored_sends`."""
+    """A producer's batch, as the groups of this process see it: a `Send` of `api.writing.unstored_sends`."""
 
     __slots__ = (
         "_backend",

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError, StorePermissionError
 from kafkalite.formats.serde import BatchSerde, recorded, resolve_key
 from kafkalite.formats.serde.plain import BytesSerde
@@ -23,7 +23,7 @@ from kafkalite.formats.serde.typed import JSON, TypedSerde
 from kafkalite.formats.tables import declared
 from kafkalite.formats.tables.kinds import MAX_DIGITS, UNKNOWN, as_text
 from kafkalite.formats.tables.layout import LATEST_MS
-from kafkalite.log import warn_caller
+from kafkalite.runtime.log import warn_caller
 
 COMMIT_ROWS: Final = 10_000
 COMMIT_BYTES: Final = 8 * 1024 * 1024

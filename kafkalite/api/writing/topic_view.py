@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from kafkalite.api.writing import write_order
 from kafkalite.api.writing.delivery import ROW, PendingBatch
-from kafkalite.backend import Backend, Fetched, Source
-from kafkalite.common.encoder import RawColumns, TopicEncoder
-from kafkalite.common.operation import NO_RECORD, Expectation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import RawColumns, TopicEncoder
+from kafkalite.backend.operation import NO_RECORD, Expectation
+from kafkalite.backend.protocols import Backend, Fetched, Source
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import OffsetConflictError
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.formats.serde import resolve, resolve_key

@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.writing.callbacks import is_in_producer_callback
-from kafkalite.backend import Backend, Commit
-from kafkalite.common.operation import Append
-from kafkalite.common.unstored_sends import Send, unstored_sends
+from kafkalite.api.writing.unstored_sends import Send, unstored_sends
+from kafkalite.backend.operation import Append
+from kafkalite.backend.protocols import Backend, Commit
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.formats.records import batch
 from kafkalite.system.clock import Deadline

@@ -8,10 +8,10 @@ import rich_click as click
 
 from kafkalite import Acl, Store
 from kafkalite.api.store import engine_of, remote_access_of
+from kafkalite.backend.acls import CLUSTER, OPERATIONS_BY_RESOURCE
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
-from kafkalite.common.acls import CLUSTER, OPERATIONS_BY_RESOURCE
 from kafkalite.errors import UnsupportedError
 from kafkalite.model import PatternType, ResourceType
 from kafkalite.storage.access.acls import is_restricted

@@ -22,7 +22,6 @@ from kafkalite.cli.options import (
     store_argument,
 )
 from kafkalite.cli.service import ServiceCommand, http_port_option, monitoring
-from kafkalite.log import Outage
 from kafkalite.network.replication.etcd import existing_etcd
 from kafkalite.network.replication.etcd_process import own_etcd
 from kafkalite.network.replication.host import Host
@@ -31,6 +30,7 @@ from kafkalite.network.replication.recovery import recover as recover_cluster
 from kafkalite.network.replication.replacing import replace_host
 from kafkalite.network.replication.secret import Secret, make_secret
 from kafkalite.network.replication.status import request_cluster_status, summarize
+from kafkalite.runtime.log import Outage
 from kafkalite.system import disk
 
 RETRY_SECONDS = 0.5

@@ -12,7 +12,7 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import connection_config, open_store, store_or_url_argument
 from kafkalite.cli.service import showing_log
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 from kafkalite.system import signals
 
 

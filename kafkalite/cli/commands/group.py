@@ -23,7 +23,7 @@ from kafkalite.cli.options import (
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 from kafkalite.config import as_text
 from kafkalite.console import diagnosis
-from kafkalite.log import printable
+from kafkalite.runtime.log import printable
 from kafkalite.system import clock
 
 complete_group = partial(complete_names, lambda opened: [info.group_id for info in opened.admin.groups()])

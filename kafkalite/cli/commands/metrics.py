@@ -10,7 +10,7 @@ from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.options import NonEmptyPath, open_store, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 
 PORT: Final = 9308
 """The port of kafka_exporter, so that existing scrape configurations work."""

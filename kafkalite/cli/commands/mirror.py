@@ -12,8 +12,8 @@ from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.options import read_settings
 from kafkalite.cli.service import ServiceCommand, live_display
-from kafkalite.log import printable
 from kafkalite.mirror import Mirror, Status
+from kafkalite.runtime.log import printable
 from kafkalite.system import signals
 
 DRAW_SECONDS: Final = 0.5

@@ -25,8 +25,8 @@ from kafkalite.cli.options import complete_topic, connect, get_topic, open_store
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import ExactBytes, FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.errors import ClosedError
-from kafkalite.extras import Extra
 from kafkalite.formats.serde import recorded
+from kafkalite.runtime.extras import Extra
 from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10

@@ -22,7 +22,7 @@ from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
 from kafkalite.cli.sql_shell.session import SqlSession, Terminated
 from kafkalite.cli.sql_shell.text import Export, format_of, statements
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 from kafkalite.system.signals import STOPPING, TERMINATION, handling
 
 TERMINATED: Final = 128 + signal.SIGTERM

@@ -22,7 +22,7 @@ from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.console.activity import Sampler, compare
-from kafkalite.log import printable
+from kafkalite.runtime.log import printable
 
 OTHER_LINES: Final = 10
 """Lines of a screen that do not belong to the two tables."""

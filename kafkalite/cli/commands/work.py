@@ -27,9 +27,9 @@ from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.commands.group import complete_group
 from kafkalite.cli.options import complete_topic, get_topic, open_store, settings_option, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand, live_display
-from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import log_lines
+from kafkalite.system.backoff import backoff_of
 from kafkalite.workers import PoolStatus, pool
 from kafkalite.workers.arguments import MAX_CONCURRENCY, MAX_RECORDS_PER_CALL, MAX_WORKERS
 from kafkalite.workers.groups import is_drained, wait_for_topics

@@ -14,7 +14,7 @@ from prompt_toolkit.lexers import Lexer
 
 from kafkalite import KafkaliteError, Store
 from kafkalite.cli.sql_shell.text import ShellToken, code_tokens, split, tokenize
-from kafkalite.log import printable
+from kafkalite.runtime.log import printable
 
 KEYWORDS: Final = """
     ADVANCE ALL AND AS ASC BETWEEN BIGINT BLOB BOOLEAN BY CASE CAST CHANGES COPY CREATE CROSS DATE DAY DAYS DECIMAL DESC

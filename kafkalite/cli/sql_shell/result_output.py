@@ -22,7 +22,7 @@ from kafkalite import QueryResult
 from kafkalite.api.query_result import Row
 from kafkalite.cli import output
 from kafkalite.formats.row_text import as_text, csv_line, for_json, unique_names
-from kafkalite.log import printable
+from kafkalite.runtime.log import printable
 
 Format = Literal["table", "csv", "json"]
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from django import VERSION, conf
 
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 from kafkalite.tasks import TaskState
 
 PACKAGES: Final = ("django.tasks", "django_tasks")

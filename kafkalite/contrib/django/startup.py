@@ -9,7 +9,7 @@ import runpy
 import sys
 from collections.abc import Callable
 
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 
 with Extra("kafkalite.contrib.django", "django", "django", error=ModuleNotFoundError):
     from django import apps, conf, setup

@@ -13,7 +13,7 @@ from kafkalite.contrib.django import compat, startup
 from kafkalite.contrib.django.backend import KafkaliteBackend
 from kafkalite.contrib.django.schedules import load_schedule
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.log import sanitize
+from kafkalite.runtime.log import sanitize
 from kafkalite.system import init_process
 from kafkalite.tasks import TaskState, pool
 from kafkalite.tasks.connection import Connection

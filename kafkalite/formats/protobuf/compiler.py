@@ -17,7 +17,7 @@ from typing import Any, Final
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.message import DecodeError
 
-from kafkalite.interpreter import helper_command
+from kafkalite.runtime.interpreter import helper_command
 
 FILE_NAME: Final = "<schema>"
 """The name of the schema's own file, which differs from those of its imports."""

@@ -10,7 +10,7 @@ from typing import Final
 
 import xxhash
 
-from kafkalite.extras import Extra
+from kafkalite.runtime.extras import Extra
 
 hash64 = xxhash.xxh3_64_intdigest
 MASK32: Final = 0xFFFF_FFFF

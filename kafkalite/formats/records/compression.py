@@ -16,10 +16,10 @@ import zlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from kafkalite import interrupts
 from kafkalite.config import GIB, KIB, MIB
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, UnsupportedError
-from kafkalite.extras import Extra
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.extras import Extra
 
 NONE: Final = 0
 GZIP: Final = 1

@@ -18,8 +18,8 @@ from itertools import product
 from types import NoneType, UnionType
 from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
 
-from kafkalite import interrupts
 from kafkalite.errors import DeserializationError, SerializationError, text_of
+from kafkalite.runtime import interrupts
 
 T = TypeVar("T")
 

@@ -40,7 +40,7 @@ from kafkalite.formats.serde.hints import (
     unwrap,
     walk,
 )
-from kafkalite.scalars import plain
+from kafkalite.runtime.scalars import plain
 
 TYPE_FIELD: Final = "type"
 _NAME: Final = re.compile(r"(?![A-Z_]{2,}$)\w+(\[.*\])?")

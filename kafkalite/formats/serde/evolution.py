@@ -19,10 +19,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kafkalite import interrupts
 from kafkalite.formats.serde import codecs
 from kafkalite.formats.serde.base import type_name
 from kafkalite.formats.serde.hints import class_of, is_typed_class, members
+from kafkalite.runtime import interrupts
 
 TAG_START: Final = b'{"type":"'
 """How a union starts the record of a class that has no discriminator of its own."""

@@ -19,7 +19,7 @@ from types import NoneType
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kafkalite.formats.serde.base import Immutable, failed_read, failed_write, wrong_type
-from kafkalite.scalars import plain
+from kafkalite.runtime.scalars import plain
 
 if TYPE_CHECKING:
     from uuid import UUID

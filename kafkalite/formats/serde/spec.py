@@ -16,12 +16,13 @@ from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import Annotated, Any, Generic, TypeVar, Union, cast, get_args, get_origin, overload
 
-from kafkalite import accelerator, interrupts
+from kafkalite import accelerator
 from kafkalite.errors import ConfigError, DeserializationError, KafkaliteError, SerializationError, text_of
 from kafkalite.formats.serde.base import BatchSerde, Immutable, Serde, brief, failed_read, failed_write, type_name
 from kafkalite.formats.serde.hints import TypeForm, expand, is_union, unwrap
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.typed import TypedSerde, is_json_spec, json
+from kafkalite.runtime import interrupts
 
 T = TypeVar("T")
 

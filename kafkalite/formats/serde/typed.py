@@ -22,7 +22,6 @@ from operator import eq
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, NoReturn, TypeVar, get_args, get_origin
 
-from kafkalite import interrupts
 from kafkalite.errors import ConfigError
 from kafkalite.formats.serde.base import (
     NO_NAN,
@@ -45,7 +44,8 @@ from kafkalite.formats.serde.hints import (
     members,
     needs_pydantic,
 )
-from kafkalite.scalars import plain
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.scalars import plain
 
 if TYPE_CHECKING:
     from kafkalite.formats.serde.evolution import TaggedReader, UntaggedReader

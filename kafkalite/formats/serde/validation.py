@@ -15,10 +15,10 @@ from typing import Any, Final
 
 import msgspec
 
-from kafkalite import interrupts
 from kafkalite.formats.serde.base import NO_NAN, brief, redefinition
 from kafkalite.formats.serde.codecs import Codec, explain
 from kafkalite.formats.serde.hints import generic_of, is_model
+from kafkalite.runtime import interrupts
 
 _MISSING: Final = msgspec.UNSET
 _CONTEXT: Final = 40

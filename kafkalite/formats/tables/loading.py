@@ -9,7 +9,6 @@ from uuid import UUID
 import msgspec
 from msgspec import Raw
 
-from kafkalite import interrupts
 from kafkalite.errors import DeserializationError, UnsupportedError
 from kafkalite.formats.serde import BatchSerde
 from kafkalite.formats.serde.codecs import json_fields
@@ -18,6 +17,7 @@ from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSe
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import TypedSerde
 from kafkalite.formats.tables.registered import HEADER_SIZE, Schema, Schemas, UnreadableError, is_registered
+from kafkalite.runtime import interrupts
 
 Format = Literal["bytes", "str", "int", "json", "msgpack", "custom"]
 

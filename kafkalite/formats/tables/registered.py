@@ -15,16 +15,16 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from kafkalite import interrupts
 from kafkalite.errors import (
     DeserializationError,
     StorePermissionError,
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.extras import Extra
 from kafkalite.formats import decoded
 from kafkalite.formats.tables.readers import RawBatch, StoreReader, offset_ranges
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.extras import Extra
 
 TOPIC: Final = "_schemas"
 HEADER_SIZE: Final = 5

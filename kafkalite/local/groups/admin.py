@@ -23,10 +23,10 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from kafkalite import config
-from kafkalite.common import retry_note
-from kafkalite.common.offsets import check_offset, group_not_found
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend import retry_note
+from kafkalite.backend.offsets import check_offset, group_not_found
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import GroupNotEmptyError, StoreBusyError
 from kafkalite.formats.codec.group_records import (
     LOCAL_HOST,
@@ -57,8 +57,8 @@ from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import admin as share_groups
 from kafkalite.local.share_groups.membership import group_epoch, is_share_group, live_members
 from kafkalite.local.share_groups.state import SharePartitionKey, SharePartitionProgress, ShareState
-from kafkalite.log import rarely
 from kafkalite.model import GroupInfo, GroupMember, GroupPartition, TopicPartition
+from kafkalite.runtime.log import rarely
 from kafkalite.storage import group_config, internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord

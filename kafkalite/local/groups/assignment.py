@@ -17,17 +17,17 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from kafkalite.backend import Backlog, Fetched, Subscription
-from kafkalite.common.read_limits import (
+from kafkalite.backend.protocols import Backlog, Fetched, Subscription
+from kafkalite.backend.read_limits import (
     MAX_CACHED_BYTES,
     MAX_TAKEN_BYTES,
     count_to_take,
     prefix,
     prefix_within,
 )
-from kafkalite.common.skips import reset_offset
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.turns import first_turns
+from kafkalite.backend.skips import reset_offset
+from kafkalite.backend.topic_state import TopicState
+from kafkalite.backend.turns import first_turns
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.runs import concatenate, size_of

@@ -1,7 +1,7 @@
 """`LocalMember`: a member of a consumer group in a process that has the store open.
 
 It combines the `Membership`, which runs the group protocol, with `OwnedPartitions`, which reads the partitions. The key
-of a partition is its log id. `kafkalite.backend.Member` documents the public methods.
+of a partition is its log id. `kafkalite.backend.protocols.Member` documents the public methods.
 
 The member's file has a position for each partition: all records before it are confirmed. In the partition that is being
 delivered, that is the offset of the in-flight record. These positions are committed
@@ -10,7 +10,7 @@ delivered, that is the offset of the in-flight record. These positions are commi
 - by the member, at the end of a loop and when it leaves,
 - by the process that takes a partition from the member, or removes the member after it was killed, in the same step.
 
-None of these commits passes a send of this process that is not stored yet (`common.unstored_sends`).
+None of these commits passes a send of this process that is not stored yet (`api.writing.unstored_sends`).
 
 When the group changes, the heartbeat thread interrupts the delivery. The member applies the change in the next `sync`.
 
@@ -32,15 +32,15 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from operator import setitem
 
-from kafkalite.backend import Backlog, Fetched, MemberConfig
+from kafkalite.backend.protocols import Backlog, Fetched, MemberConfig
 from kafkalite.errors import FencedMemberError, OffsetOutOfRangeError
 from kafkalite.local.groups import leftovers
 from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
-from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
+from kafkalite.runtime.log import rarely
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import KeyedRecord
 from kafkalite.storage.snapshot import Snapshot

@@ -9,7 +9,7 @@ With that setting, the cleaner removes those records. Its value is a bool, or gr
 from collections.abc import Iterable
 
 from kafkalite import config
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.codec.internal_records import OffsetCommits
 from kafkalite.local.groups import joined_topics
 from kafkalite.local.groups.admin import group_type

@@ -29,15 +29,15 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import FencedMemberError, KafkaliteError, StoreBusyError
 from kafkalite.formats.codec.internal_records import MAX_GROUP_ID_SIZE
 from kafkalite.local.groups.events import Fence, Gone
 from kafkalite.local.groups.group_log import load, member_names, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.step import StepResult, step
-from kafkalite.log import Outage
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.log import Outage
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG

@@ -11,7 +11,7 @@ would not know of a consumer group before its first commit, and could remove rec
 from collections.abc import Iterable
 from typing import Final
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.codec.fields import UUID_SIZE
 from kafkalite.formats.codec.record import GroupKey
 from kafkalite.storage.internal_logs import JOINED_TOPICS_KIND, OFFSETS_LOG, KeyedRecord

@@ -6,7 +6,7 @@ again, and those that were killed while they joined or left. So each process *sw
 
 import contextlib
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot

@@ -31,8 +31,8 @@ from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from itertools import filterfalse
 from typing import Any, Final
 
-from kafkalite.common.operation import Append
-from kafkalite.common.topic_state import TopicState, matching
+from kafkalite.backend.operation import Append
+from kafkalite.backend.topic_state import TopicState, matching
 from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
 from kafkalite.formats.codec.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.codec.internal_records import OffsetCommits, decode
@@ -57,7 +57,7 @@ from kafkalite.local.groups.group_log import LoadedGroup, Owner, TopicLookup, co
 from kafkalite.local.groups.state_machine import GroupStateMachine
 from kafkalite.local.groups.step import StepResult, step
 from kafkalite.model import TopicPartition
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord

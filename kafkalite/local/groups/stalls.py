@@ -24,7 +24,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
-from kafkalite.common import wait_notes
+from kafkalite.backend import wait_notes
 from kafkalite.model import GroupPartition
 from kafkalite.system import clock
 

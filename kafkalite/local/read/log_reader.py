@@ -23,7 +23,7 @@ from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
 from kafkalite import accelerator
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, KafkaliteError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch, runs
 from kafkalite.formats.records.envelope import (

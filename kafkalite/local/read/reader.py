@@ -10,13 +10,13 @@ change of the catalog, and with it the new number of partitions.
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
-from kafkalite.backend import Fetched, Source
+from kafkalite.backend.protocols import Fetched, Source
 from kafkalite.errors import ForkedError, KafkaliteError
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.records.native import Columns, with_key
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import FetchedBatch, LogReader
-from kafkalite.noop import always
+from kafkalite.runtime.noop import always
 from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle

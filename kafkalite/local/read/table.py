@@ -17,8 +17,8 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from kafkalite import accelerator
-from kafkalite.backend import Fetched, KeyPage, KeyRange, Range, Source
-from kafkalite.common.topic_state import TopicState, require_key_index
+from kafkalite.backend.protocols import Fetched, KeyPage, KeyRange, Range, Source
+from kafkalite.backend.topic_state import TopicState, require_key_index
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records import batch

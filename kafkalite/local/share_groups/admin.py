@@ -13,8 +13,8 @@ apart from its partition's state. A group's *assigned* topics are those that its
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from kafkalite.common.operation import Append
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.codec.group_records import ShareGroupMetadata
 from kafkalite.formats.codec.internal_records import ShareSnapshot, group_prefix
 from kafkalite.local.share_groups import retries

@@ -16,12 +16,12 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
-from kafkalite.common.dead_letter import dead_letter
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.operation import Append
-from kafkalite.common.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES
-from kafkalite.common.skips import warn_of_removed_jobs
+from kafkalite.backend.dead_letter import dead_letter
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.operation import Append
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareEnds
+from kafkalite.backend.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES
+from kafkalite.backend.skips import warn_of_removed_jobs
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, UnknownTopicError
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.serde import resolve, resolve_key
@@ -41,8 +41,8 @@ from kafkalite.local.share_groups.state import (
     overlapping,
 )
 from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired, AcquisitionLock
-from kafkalite.log import plural, rarely
 from kafkalite.model import TopicPartition
+from kafkalite.runtime.log import plural, rarely
 from kafkalite.storage import group_config
 from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine

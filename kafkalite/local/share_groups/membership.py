@@ -15,8 +15,8 @@ Only Kafka clients change the epoch: other members read all partitions of their 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from kafkalite.common.operation import Append
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.codec.group_records import (
     ShareGroupMemberMetadata,
     ShareGroupMetadata,

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise, repeat
 from typing import Any, Final, NamedTuple
 
-from kafkalite.backend import Acknowledgement, AcquiredBatch, Fetched, Source
-from kafkalite.common.dead_letter import dead_letter
-from kafkalite.common.encoder import TopicEncoder
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.read_limits import prefix_within
+from kafkalite.backend.dead_letter import dead_letter
+from kafkalite.backend.encoder import TopicEncoder
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.protocols import Acknowledgement, AcquiredBatch, Fetched, Source
+from kafkalite.backend.read_limits import prefix_within
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.budget import is_budget_spent
 from kafkalite.formats.records.envelope import Envelope

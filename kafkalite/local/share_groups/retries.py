@@ -17,9 +17,9 @@ from contextlib import suppress
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.scheduled import SUFFIX
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.scheduled import SUFFIX
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.local.read import log_reader

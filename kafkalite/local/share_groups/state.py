@@ -45,10 +45,10 @@ from functools import partial
 from struct import Struct
 from typing import Final, NamedTuple, TypeVar
 
-from kafkalite.backend import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.turns import first_turns
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.protocols import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType
+from kafkalite.backend.topic_state import TopicState
+from kafkalite.backend.turns import first_turns
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreFullError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.codec import internal_records as records
 from kafkalite.formats.codec.group_records import (

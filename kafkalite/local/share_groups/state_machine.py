@@ -40,7 +40,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Any, Final, NamedTuple
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType
 
 MAX_SPANS: Final = 2000
 """At this limit, new records wait until old ones are finished. See Kafka's `group.share.partition.max.record.locks`."""

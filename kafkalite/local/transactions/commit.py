@@ -14,8 +14,8 @@ delays or a transactional id needs none, and is an ordinary commit. It gets `dec
 from collections.abc import Sequence
 from operator import attrgetter
 
-from kafkalite.backend import Commit, Writer
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
+from kafkalite.backend.protocols import Commit, Writer
 from kafkalite.errors import KafkaliteError, OutcomeUnknownError, StoreBusyError, TransactionStateError
 from kafkalite.local.groups.consumer import LocalMember
 from kafkalite.local.transactions.offsets import sent_offset_records

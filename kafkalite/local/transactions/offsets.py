@@ -5,7 +5,7 @@ offsets are sent, and again at the commit. Kafka checks only when they are sent 
 for the end of the transaction.
 """
 
-from kafkalite.backend import GroupOffsets
+from kafkalite.backend.protocols import GroupOffsets
 from kafkalite.errors import FencedMemberError, StaleMemberEpochError
 from kafkalite.local.groups.classic_log import refuse_other_type
 from kafkalite.local.groups.events import GroupError

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import CorruptRecordError, KafkaliteError, TransactionStateError
 from kafkalite.formats.codec.internal_records import TransactionLog, TransactionOffset, decode
 from kafkalite.formats.records import control

@@ -7,10 +7,10 @@ epoch is refused.
 
 from typing import Final
 
-from kafkalite.common.operation import Append, new_producer_id
-from kafkalite.common.recent import Recent
+from kafkalite.backend.operation import Append, new_producer_id
 from kafkalite.local.transactions.state_machine import NO_PRODUCER, Claim, TransactionalId, Whole
 from kafkalite.local.transactions.transaction_log import read, step
+from kafkalite.runtime.recent import Recent
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, greenlets, lifecycle

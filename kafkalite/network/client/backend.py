@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend import (
+from kafkalite.backend.protocols import (
     MAX_UNUSED_CLAIMS,
     Admin,
     Backend,
@@ -25,11 +25,9 @@ from kafkalite.backend import (
     Topics,
     Writer,
 )
-from kafkalite.common.recent import Recent
-from kafkalite.common.topic_state import require_key_index
+from kafkalite.backend.topic_state import require_key_index
 from kafkalite.config import SMALL_BATCH_BYTES, defaults
 from kafkalite.errors import AuthenticationError, StorePermissionError, StoreSettingsError
-from kafkalite.log import rarely
 from kafkalite.network.client.connection import ClusterConnection
 from kafkalite.network.client.failure import unsupported
 from kafkalite.network.client.kafka.admin import KafkaAdmin
@@ -46,6 +44,8 @@ from kafkalite.network.client.native.share_member import ServerShareMember
 from kafkalite.network.protocol.apis.commit import COMMIT
 from kafkalite.network.protocol.apis.consumer_group_heartbeat import CONSUMER_GROUP_HEARTBEAT
 from kafkalite.network.protocol.apis.share_fetch import SHARE_FETCH
+from kafkalite.runtime.log import rarely
+from kafkalite.runtime.recent import Recent
 from kafkalite.system import descriptors
 from kafkalite.system.wakeup import Wait
 

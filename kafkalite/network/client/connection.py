@@ -21,9 +21,7 @@ from itertools import count
 from struct import Struct as Layout
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from kafkalite import interrupts
-from kafkalite.common import calls
-from kafkalite.common.backoff import Backoff
+from kafkalite.backend import calls
 from kafkalite.errors import (
     AuthenticationError,
     ClosedError,
@@ -35,7 +33,6 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.codec.fields import Struct
 from kafkalite.formats.codec.message import decode, encode
-from kafkalite.log import Outage
 from kafkalite.network.client import sasl
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.apis.admin import ADMIN
@@ -50,8 +47,11 @@ from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslH
 from kafkalite.network.protocol.apis.share import SHARE
 from kafkalite.network.protocol.extension import error_of
 from kafkalite.network.protocol.request_header import RequestHeader
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import Outage
 from kafkalite.system import clock, descriptors, disk, network
 from kafkalite.system.background import BackgroundThread
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import is_readable
 from kafkalite.version import __version__

@@ -6,7 +6,7 @@ Every read starts with these lookups. confluent-kafka's admin client can take ma
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, NotLeaderError, UnsupportedError
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, ClusterConnection, Retries
 from kafkalite.network.client.failure import KINDS, MOVING

@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Meta, msgpack
 from msgspec.inspect import CollectionType, NamedTupleType, type_info
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import InvalidRequestError, UnsupportedError
 from kafkalite.formats.codec.encoder import MAX_STRING_SIZE

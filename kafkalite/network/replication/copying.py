@@ -23,8 +23,8 @@ from typing import IO, Any, Final, cast
 
 from kafkalite.api.connect import connect
 from kafkalite.errors import KafkaliteError, StoreFullError
-from kafkalite.log import log
 from kafkalite.network.replication.connection import COPY, Message, ReplicationConnection, json_body
+from kafkalite.runtime.log import log
 from kafkalite.storage import opening
 from kafkalite.storage.copy.backup import superblock_of
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy

@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Final
 
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.log import ERROR, Outage
 from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
 from kafkalite.network.replication.member import ClusterMember
 from kafkalite.network.replication.record import RECORD, LeadershipRecord
 from kafkalite.network.replication.secret import Secret
+from kafkalite.runtime.log import ERROR, Outage
 from kafkalite.system import disk
 
 SHUTDOWN_SECONDS: Final = 5.0

@@ -33,7 +33,6 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.log import WARNING, Outage, log, rarely
 from kafkalite.network.replication import copying
 from kafkalite.network.replication.connection import (
     AHEAD,
@@ -61,7 +60,8 @@ from kafkalite.network.server.cluster_metadata import Brokers, ForwardedRequest,
 from kafkalite.network.server.http.probe import Probe
 from kafkalite.network.server.monitoring import BrokerState
 from kafkalite.network.server.server import Server
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.log import WARNING, Outage, log, rarely
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import place_at, resolve
 from kafkalite.storage.journal.replacement import locate

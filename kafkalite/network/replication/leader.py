@@ -19,7 +19,6 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from kafkalite.common.backoff import Backoff
 from kafkalite.errors import (
     CorruptRecordError,
     KafkaliteError,
@@ -28,7 +27,6 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
-from kafkalite.log import ERROR, Outage, log
 from kafkalite.network.replication import copying
 from kafkalite.network.replication.connection import (
     ACK,
@@ -57,12 +55,14 @@ from kafkalite.network.replication.scrubber import Scrubber, verify
 from kafkalite.network.replication.status import request_status
 from kafkalite.network.replication.versions import own_versions, refusal
 from kafkalite.network.replication.watchdog import Watchdog
+from kafkalite.runtime.log import ERROR, Outage, log
 from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL, LATE_HOST
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.recovery import whole_path
 from kafkalite.system import clock, disk
+from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import FREEING_TIMEOUT, SegmentLocks
 

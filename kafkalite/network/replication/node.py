@@ -55,7 +55,6 @@ from concurrent.futures import CancelledError, Future
 from typing import Any, Final
 
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError, StoreFullError
-from kafkalite.log import Outage, log, rarely
 from kafkalite.network.replication.connection import (
     ACK,
     AHEAD,
@@ -90,6 +89,7 @@ from kafkalite.network.replication.versions import own_versions, refusal
 from kafkalite.network.replication.watchdog import Watchdog
 from kafkalite.network.server.cluster_metadata import ForwardedRequest
 from kafkalite.network.server.monitoring import Counters
+from kafkalite.runtime.log import Outage, log, rarely
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.storage.opening import new_replica_id

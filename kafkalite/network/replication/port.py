@@ -11,9 +11,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from kafkalite.log import rarely
 from kafkalite.network.replication.connection import MAX_GREETING_BYTES, Message, ReplicationConnection, accept
 from kafkalite.network.replication.secret import Secret
+from kafkalite.runtime.log import rarely
 from kafkalite.system import descriptors
 from kafkalite.system.clock import Deadline
 

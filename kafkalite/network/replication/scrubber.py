@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFailedError
-from kafkalite.log import log, rarely
+from kafkalite.runtime.log import log, rarely
 from kafkalite.storage.copy.retained import SegmentToCopy, current_parts
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import frame, segment

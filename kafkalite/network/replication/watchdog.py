@@ -14,7 +14,7 @@ replica's part of it.
 import threading
 from typing import Final
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.errors import KafkaliteError, StoreBusyError, StoreFullError
 from kafkalite.storage.cleaner import purge
 from kafkalite.storage.cleaner.scheduler import cleaner_of

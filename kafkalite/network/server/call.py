@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeVar
 
-from kafkalite.common.acls import CLUSTER, OPERATIONS_BY_RESOURCE
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.acls import CLUSTER, OPERATIONS_BY_RESOURCE
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, UnknownTopicError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import AclOperation, ResourceType

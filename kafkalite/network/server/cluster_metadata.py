@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import NamedTuple
 
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 
 
 def _no_brokers() -> Mapping[int, bool]:

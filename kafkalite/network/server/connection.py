@@ -16,7 +16,6 @@ from typing import Any, Final, NamedTuple
 from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
 from kafkalite.formats.codec.message import Chunk
-from kafkalite.log import rarely
 from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.network.protocol.request_header import decode_header
 from kafkalite.network.server import forwarding
@@ -28,6 +27,7 @@ from kafkalite.network.server.faults import Injection
 from kafkalite.network.server.limits import without_repeats
 from kafkalite.network.server.request_stream import SIZE, RequestStream
 from kafkalite.network.server.security.authentication import Authentication
+from kafkalite.runtime.log import rarely
 from kafkalite.storage.access.quotas import PRODUCER
 from kafkalite.system import clock
 from kafkalite.system.loop.threads import READS

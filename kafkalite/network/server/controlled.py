@@ -14,7 +14,7 @@ from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.faults import Fault, Faults
 from kafkalite.network.server.listener import SocketListener
 from kafkalite.network.server.server import Server
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.system import clock
 

@@ -15,12 +15,12 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from kafkalite.errors import KafkaliteError
-from kafkalite.log import log, rarely
 from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.connection import ClientConnection
 from kafkalite.network.server.limits import descriptors
 from kafkalite.network.server.request_stream import TRANSFER_SECONDS, Buffers, RequestStream
 from kafkalite.network.server.security.tls import TlsProvider
+from kafkalite.runtime.log import log, rarely
 from kafkalite.system import disk
 from kafkalite.system.descriptors import fill_standard
 

@@ -20,7 +20,7 @@ from struct import Struct
 from typing import Any, Final
 
 from kafkalite.formats.codec.message import Chunk
-from kafkalite.log import rarely
+from kafkalite.runtime.log import rarely
 
 SIZE: Final = Struct(">i")
 MIN_REQUEST_BYTES: Final = 4

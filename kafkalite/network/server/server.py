@@ -20,7 +20,6 @@ from kafkalite.api.store import Store, check_writable, close_with, engine_of
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.formats.records.checksum import crc32c
-from kafkalite.log import limiting
 from kafkalite.network.protocol.apis.api_versions import ApiVersion
 from kafkalite.network.server import forwarding
 from kafkalite.network.server.apis import ENDPOINTS
@@ -28,7 +27,8 @@ from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.cluster_metadata import ForwardedRequest, Replication
 from kafkalite.network.server.listener import SocketListener
 from kafkalite.network.server.security.tls import StrPath, TlsProvider, server_tls
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime.log import limiting
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import descriptors, lifecycle, processes

@@ -16,8 +16,8 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.acls import check_acl, sorted_acls
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.acls import check_acl, sorted_acls
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.model import Acl
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import Fact

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import ConfigError
 from kafkalite.storage import catalog
 from kafkalite.storage.engine import Engine

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite.common.credentials import ITERATIONS, MECHANISMS, USER_NAME, check_password, check_user_name
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.credentials import ITERATIONS, MECHANISMS, USER_NAME, check_password, check_user_name
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import AuthenticationError, ConfigError
 from kafkalite.storage import catalog
 from kafkalite.storage.engine import Engine

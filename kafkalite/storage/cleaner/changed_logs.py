@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 import lmdb
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import compaction, merging, retention, splitting, timestamps
 from kafkalite.storage.engine import Engine

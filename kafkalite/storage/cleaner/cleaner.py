@@ -52,9 +52,8 @@ from typing import Final, Protocol, TypeVar
 import lmdb
 import msgpack
 
-from kafkalite import interrupts
-from kafkalite.common.operation import Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import MIB
 from kafkalite.errors import (
     ClosedError,
@@ -66,10 +65,11 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats.codec.internal_records import OffsetCommit, decode
-from kafkalite.log import ERROR, WARNING, Outage, rarely
 from kafkalite.model import Progress
-from kafkalite.noop import do_nothing
 from kafkalite.reports import CompactReport
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import ERROR, WARNING, Outage, rarely
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG, NO_EPOCH

@@ -42,7 +42,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.config import KIB, MIB
 from kafkalite.errors import CorruptRecordError, KafkaliteError, StoreFullError, UnsupportedError
 from kafkalite.formats.records import batch, compression, control, native

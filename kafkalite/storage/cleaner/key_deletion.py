@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.scheduled import Scheduled
-from kafkalite.common.topic_state import TRANSACTIONS_ADVICE, TopicState
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.scheduled import Scheduled
+from kafkalite.backend.topic_state import TRANSACTIONS_ADVICE, TopicState
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, StoreBusyError, TopicSettingsError
 from kafkalite.formats.records import batch, compression, native
 from kafkalite.formats.records.envelope import DELETE_HORIZON, LOG_APPEND_TIME

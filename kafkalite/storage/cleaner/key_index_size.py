@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import StoreFullError
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import Engine

@@ -11,10 +11,10 @@ from itertools import islice, product
 
 import lmdb
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.log import warn_visibly
+from kafkalite.runtime.log import warn_visibly
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.storage import catalog
 from kafkalite.storage.commit import Trim
 from kafkalite.storage.engine import Engine

@@ -25,13 +25,13 @@ from typing import Final
 
 import lmdb
 
-from kafkalite.common.operation import Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import KIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import compression, native
 from kafkalite.formats.records.envelope import CODEC_BITS, DELETE_HORIZON, HEADER_SIZE, MAGIC_NATIVE, parse
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.compaction import (
     LOOKUP_BYTES,

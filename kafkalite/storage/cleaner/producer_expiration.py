@@ -11,7 +11,7 @@ from typing import Final
 
 import lmdb
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.formats.codec.internal_records import NO_TIMESTAMP, TransactionLog, decode
 from kafkalite.storage import internal_logs
 from kafkalite.storage.cleaner import published

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice, repeat, starmap
 from typing import Final
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.storage import batch_reads
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger

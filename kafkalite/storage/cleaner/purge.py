@@ -30,13 +30,13 @@ from typing import Final
 
 import msgpack
 
-from kafkalite.common.operation import Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, StoreBusyError, StoreFullError, UnsupportedError
 from kafkalite.formats.records import batch, native
-from kafkalite.log import plural, rarely
 from kafkalite.model import Progress
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.log import plural, rarely
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space

@@ -14,7 +14,7 @@ from typing import Final
 
 import lmdb
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch, native
 from kafkalite.formats.records.envelope import parse

@@ -14,9 +14,9 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from kafkalite import interrupts
 from kafkalite.errors import ClosedError, CorruptRecordError, KafkaliteError
-from kafkalite.log import Outage
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import Outage
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published

@@ -53,7 +53,7 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import CorruptRecordError, StoreFullError
 from kafkalite.formats.records import envelope
 from kafkalite.storage import catalog, internal_logs

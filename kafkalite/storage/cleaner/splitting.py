@@ -15,13 +15,13 @@ from collections.abc import Callable, Collection, Iterator
 
 import lmdb
 
-from kafkalite.common.operation import Priority
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Priority
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import MAGIC_NATIVE, parse
 from kafkalite.formats.records.split import may_be_large, split_for_lookups
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import Engine

@@ -38,7 +38,6 @@ from typing import Final
 
 import lmdb
 
-from kafkalite import interrupts
 from kafkalite.config import without_login
 from kafkalite.errors import (
     ConfigError,
@@ -49,8 +48,9 @@ from kafkalite.errors import (
     StoreFailedError,
 )
 from kafkalite.model import Progress
-from kafkalite.noop import do_nothing
 from kafkalite.reports import BackupReport
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index

@@ -27,10 +27,9 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from kafkalite import interrupts
-from kafkalite.common.operation import Append, Priority
-from kafkalite.common.scheduled import SUFFIX, Row, Scheduled
-from kafkalite.common.topic_state import TopicState, check_name, check_partitions
+from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.scheduled import SUFFIX, Row, Scheduled
+from kafkalite.backend.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import MIB
 from kafkalite.errors import (
     GroupNotEmptyError,
@@ -65,10 +64,11 @@ from kafkalite.formats.records.markers import Markers
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.records.split import sealed_like
-from kafkalite.log import log
 from kafkalite.model import Progress
-from kafkalite.noop import do_nothing
-from kafkalite.scalars import accepts_numpy
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import log
+from kafkalite.runtime.noop import do_nothing
+from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.cleaner import published, segment_space

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, Self, TypeVar
 
 from kafkalite.errors import CorruptRecordError, StoreBusyError
-from kafkalite.log import rarely
+from kafkalite.runtime.log import rarely
 from kafkalite.storage import recovery
 from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import segment, upload_state

@@ -38,9 +38,9 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from kafkalite import interrupts
 from kafkalite.config import MIB
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.runtime import interrupts
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Index, Positions
 from kafkalite.storage.journal import segment, superblock

@@ -32,7 +32,7 @@ import lmdb
 
 from kafkalite.errors import StoreBusyError, UnsupportedError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.log import rarely
+from kafkalite.runtime.log import rarely
 from kafkalite.system import descriptors, disk, lifecycle, processes
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 

@@ -67,7 +67,7 @@ from weakref import proxy
 import lmdb
 import msgpack
 
-from kafkalite import accelerator, interrupts
+from kafkalite import accelerator
 from kafkalite.config import MIB
 from kafkalite.errors import (
     ClosedError,
@@ -77,8 +77,9 @@ from kafkalite.errors import (
     StoreFullError,
     StoreGoneError,
 )
-from kafkalite.log import log
-from kafkalite.noop import do_nothing, never
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import log
+from kafkalite.runtime.noop import do_nothing, never
 from kafkalite.storage.index import index_map
 from kafkalite.storage.index.index_map import IndexMap, copy_compactly
 from kafkalite.storage.index.reader_table import MAX_READERS

@@ -26,14 +26,14 @@ from typing import Final
 import lmdb
 import msgpack
 
-from kafkalite.common.operation import NO_RECORD, Prepared
-from kafkalite.common.topic_state import TRANSACTIONS_ADVICE
+from kafkalite.backend.operation import NO_RECORD, Prepared
+from kafkalite.backend.topic_state import TRANSACTIONS_ADVICE
 from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import CODEC_BITS, CONTROL, MAGIC_NATIVE, TRANSACTIONAL, SealedBatch, parse
 from kafkalite.formats.records.native import SMALL_BYTES, Columns
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import batch_reads, catalog
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow

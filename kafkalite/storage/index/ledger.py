@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records.split import may_be_large
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import FIRST_USER_LOG

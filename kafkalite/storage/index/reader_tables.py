@@ -34,9 +34,9 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from kafkalite import interrupts
 from kafkalite.errors import StoreBusyError, StoreFailedError, StoreLocationError
 from kafkalite.formats.records.checksum import hash64
+from kafkalite.runtime import interrupts
 from kafkalite.storage.index import reader_table
 from kafkalite.storage.index.reader_table import IDLE, IN_USE_BYTE, STAND_IN_PID, UNKNOWN_LAYOUT, Layout, Table
 from kafkalite.system import disk, processes

@@ -33,7 +33,7 @@ from typing import Any, Final
 import lmdb
 import msgpack
 
-from kafkalite.common.scheduled import ID_SIZE, SUFFIX
+from kafkalite.backend.scheduled import ID_SIZE, SUFFIX
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import SECONDARY, STATE, TOPICS, Index
 

@@ -9,8 +9,8 @@ import glob
 from pathlib import Path
 from typing import Final
 
-from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError, StoreLocationError, StorePermissionError
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import DESTINATION_GLOB, SUPERBLOCK_NAME, Place
 from kafkalite.system import disk, member_file, permissions, shared_page

@@ -29,9 +29,9 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 from weakref import WeakValueDictionary, ref
 
-from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, StoreGoneError, StoreLocationError, StorePermissionError
-from kafkalite.noop import never
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import never
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, JournalEnd, OpenSegment, Segments

@@ -15,8 +15,8 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreLocationError, StorePermissionError
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import index_directory, superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState

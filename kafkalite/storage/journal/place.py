@@ -26,9 +26,9 @@ from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.config import without_login
 from kafkalite.errors import ConfigError, StoreLocationError
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import DirectorySegments, Segments, SingleFileSegments
 from kafkalite.system import disk, permissions, scratch

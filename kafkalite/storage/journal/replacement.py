@@ -20,8 +20,8 @@ import os
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError, StorePermissionError
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import index_directory
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, refuse_shared, resolve
 from kafkalite.system import descriptors, disk

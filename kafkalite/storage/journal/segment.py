@@ -46,9 +46,6 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
-from kafkalite import interrupts
-from kafkalite.common.addresses import BYTE_MASK as BYTE_MASK  # noqa: PLC0414  (re-exported)
-from kafkalite.common.addresses import NUMBER_SHIFT as NUMBER_SHIFT  # noqa: PLC0414  (re-exported)
 from kafkalite.config import KIB
 from kafkalite.errors import (
     ClosedError,
@@ -58,8 +55,11 @@ from kafkalite.errors import (
     StoreFullError,
     StoreGoneError,
 )
+from kafkalite.formats.addresses import BYTE_MASK as BYTE_MASK  # noqa: PLC0414  (re-exported)
+from kafkalite.formats.addresses import NUMBER_SHIFT as NUMBER_SHIFT  # noqa: PLC0414  (re-exported)
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.noop import do_nothing
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.journal import frame, superblock
 from kafkalite.system import disk
 from kafkalite.system.access import FileAccess

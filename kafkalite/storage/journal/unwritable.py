@@ -13,8 +13,8 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from kafkalite import interrupts
 from kafkalite.errors import StoreFailedError, StorePermissionError
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place

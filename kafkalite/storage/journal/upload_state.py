@@ -20,10 +20,10 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.errors import StorePermissionError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.log import rarely
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import rarely
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
 from kafkalite.system import clock, disk

@@ -28,14 +28,14 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records.envelope import DELETE_HORIZON, Envelope
-from kafkalite.interpreter import helper_command
-from kafkalite.log import plural
 from kafkalite.model import Progress
-from kafkalite.noop import do_nothing
 from kafkalite.reports import CheckReport, LogRange
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.interpreter import helper_command
+from kafkalite.runtime.log import plural
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import recovery
 from kafkalite.storage.cleaner import timestamps
 from kafkalite.storage.copy.backup import copy_index

@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kafkalite import interrupts
 from kafkalite.errors import CorruptRecordError, NotAStoreError
 from kafkalite.formats.records.checksum import batch_digest, hash64
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import PREFIX_SIZE
+from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place

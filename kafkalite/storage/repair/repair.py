@@ -36,8 +36,8 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.model import Progress
-from kafkalite.noop import always
 from kafkalite.reports import CheckReport, RepairReport
+from kafkalite.runtime.noop import always
 from kafkalite.storage import space
 from kafkalite.storage.engine import open_engine
 from kafkalite.storage.index import index

@@ -28,11 +28,11 @@ from typing import Final, NamedTuple
 import lmdb
 import msgpack
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope, parse
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, NO_EPOCH, only_trims, read_topic
 from kafkalite.storage.commit import segment_row

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from kafkalite import interrupts
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError
+from kafkalite.runtime import interrupts
 from kafkalite.system import disk
 
 LEADER_FILE: Final = "leader"

@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Collection
 from typing import Final, NoReturn
 
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.event_loop import when_readable
 from kafkalite.system.shared_page import ARMED_MASK

@@ -16,8 +16,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from kafkalite import interrupts
 from kafkalite.errors import UnsupportedError
+from kafkalite.runtime import interrupts
 from kafkalite.system.access import FileAccess
 from kafkalite.system.platforms import posix
 from kafkalite.system.platforms.posix import *  # noqa: F403  (the shared part of this module)

@@ -14,7 +14,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from kafkalite import accelerator, interrupts
+from kafkalite import accelerator
+from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess
 from kafkalite.system.platforms import posix

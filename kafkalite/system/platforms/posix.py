@@ -22,7 +22,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import ROOT_UID, FileAccess, RequiredPermission
 

@@ -23,7 +23,7 @@ from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPWSTR
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from kafkalite import interrupts
+from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess, RequiredPermission
 

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 
 import kafkalite
-from kafkalite.log import MAX_LINES
+from kafkalite.runtime.log import MAX_LINES
 
 
 @pytest.mark.gate

@@ -16,7 +16,7 @@ from tests.unit.contract.kit import blocking_only, only
 
 EXCUSED_MEMBER = """
 import sys, kafkalite
-from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType, Exchange, ShareConfig
 
 store = kafkalite.connect(sys.argv[1])
 jobs = store.topic("jobs")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import KafkaliteError, OffsetConflictError
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT

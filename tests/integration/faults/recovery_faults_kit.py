@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.storage.journal.place import resolve
 from tests.integration.faults.errors_kit import SAMPLED_FROM
 from tests.integration.faults.operations import append_over_partitions, fill, roll

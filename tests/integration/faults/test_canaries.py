@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from kafkalite import accelerator
-from kafkalite.backend import Commit
-from kafkalite.common.operation import Operation
+from kafkalite.backend.operation import Operation
+from kafkalite.backend.protocols import Commit
 from kafkalite.errors import KafkaliteError
 from kafkalite.local.writer import LocalWriter
 from kafkalite.storage import flush

@@ -11,7 +11,7 @@ import pytest
 import kafkalite
 from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror

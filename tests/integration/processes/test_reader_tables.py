@@ -13,7 +13,7 @@ import pytest
 import kafkalite
 from kafkalite import Store, accelerator
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import StoreBusyError, StoreFailedError, StoreLocationError
 from kafkalite.storage import opening
 from kafkalite.storage.index import index, reader_tables

@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import StoreBusyError
 from kafkalite.storage.index import index
 from kafkalite.storage.journal.place import resolve

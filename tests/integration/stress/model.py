@@ -21,7 +21,7 @@ from typing import Any, Final
 import kafkalite
 from kafkalite import OffsetConflictError, vacuum
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnknownPartitionError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import envelope

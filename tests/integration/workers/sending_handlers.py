@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite import aio
-from kafkalite.common import unstored_sends
+from kafkalite.api.writing import unstored_sends
 from kafkalite.errors import UnknownTopicError
 
 DOOMED: Final = (b"ignore", b"raise", b"take")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.log import MAX_SIMILAR
+from kafkalite.runtime.log import MAX_SIMILAR
 from tests.kit.procs import Child
 
 PROGRAM = """

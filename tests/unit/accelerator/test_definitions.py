@@ -16,8 +16,8 @@ from kafkalite import Record, RecordMetadata, Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.api.writing import delivery
 from kafkalite.api.writing.builder import BatchBuilder, BuilderObjects
-from kafkalite.backend import Fetched
-from kafkalite.common.operation import NO_RECORD, Append, Expectation, Operation, Prepared
+from kafkalite.backend.operation import NO_RECORD, Append, Expectation, Operation, Prepared
+from kafkalite.backend.protocols import Fetched
 from kafkalite.formats.records import compression, envelope, limits
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.serde.plain import StrSerde

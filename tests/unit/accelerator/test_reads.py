@@ -17,7 +17,7 @@ import pytest
 import kafkalite
 from kafkalite import Store, accelerator, aio, errors
 from kafkalite.api.store import engine_of
-from kafkalite.backend import KeyRange
+from kafkalite.backend.protocols import KeyRange
 from kafkalite.formats.records.budget import Budget
 from kafkalite.local.read import table
 from kafkalite.storage.cleaner.log_start import remove_before

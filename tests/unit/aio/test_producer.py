@@ -13,7 +13,7 @@ import pytest
 
 from kafkalite import KafkaTimeoutError, OffsetConflictError, StoreFullError, aio
 from kafkalite.api.store import engine_of
-from kafkalite.common.unstored_sends import temporary_barrier, unstored_sends
+from kafkalite.api.writing.unstored_sends import temporary_barrier, unstored_sends
 from kafkalite.errors import (
     ClosedError,
     ConfigError,

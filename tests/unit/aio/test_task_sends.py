@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kafkalite import aio
-from kafkalite.common import unstored_sends
+from kafkalite.api.writing import unstored_sends
 from kafkalite.errors import DeliveryError, UnknownTopicError
 from tests.unit.aio.kit import in_loop, soon
 

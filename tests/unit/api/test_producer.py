@@ -13,7 +13,7 @@ import pytest
 import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, Store, StoreFullError, config
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Operation
+from kafkalite.backend.operation import Operation
 from kafkalite.errors import (
     ClosedError,
     ConfigError,

@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Operation
+from kafkalite.backend.operation import Operation
 from kafkalite.errors import (
     ClosedError,
     ConfigError,

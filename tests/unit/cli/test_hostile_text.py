@@ -16,7 +16,7 @@ import kafkalite
 from kafkalite.api.display import Preview
 from kafkalite.cli import output
 from kafkalite.cli.record_format import printer
-from kafkalite.log import MAX_LINES, log
+from kafkalite.runtime.log import MAX_LINES, log
 from kafkalite.system.log_lines import TextFormatter
 
 HOSTILE = "a\x1b]52;\x07\x9b\x7f\u202e\u200f\u061c\r\nforged [/x] :smile:"

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kafkalite import Store, TopicPartition
-from kafkalite.backend import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareMember
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType, Exchange, ShareConfig, ShareMember
 from kafkalite.formats.records.dead_letter import parse_headers, with_traceback
 from kafkalite.local.share_groups.member import LocalShareMember
 from tests.kit.manual_clock import until

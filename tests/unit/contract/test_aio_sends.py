@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
-from kafkalite.common import unstored_sends
+from kafkalite.api.writing import unstored_sends
 from kafkalite.errors import (
     DeliveryError,
     SerializationError,

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import Record, Store, Topic, catch_up
+from kafkalite import Record, Store, Topic
+from kafkalite.backend import catch_up
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.mirror import Mirror

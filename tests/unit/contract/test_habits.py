@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Store, aio, tasks
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError, TopicSettingsError
-from kafkalite.habits import ADVICE
+from kafkalite.runtime.habits import ADVICE
 from kafkalite.storage.engine import DEFAULT_TIMEOUT
 from tests.unit.contract.kit import only
 

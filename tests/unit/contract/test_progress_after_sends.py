@@ -14,7 +14,7 @@ import pytest
 
 from kafkalite import GroupMetadata, Store, TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.common import unstored_sends
+from kafkalite.api.writing import unstored_sends
 from kafkalite.errors import (
     DeliveryError,
     KafkaTimeoutError,

@@ -15,7 +15,7 @@ from kafkalite import Store
 from kafkalite.api.consumer_group import ConsumerGroup
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.share_group import ShareGroup
-from kafkalite.backend import Member
+from kafkalite.backend.protocols import Member
 from kafkalite.formats.serde import resolve, resolve_key
 from kafkalite.system.clock import Deadline
 from tests.unit.contract.kit import CLUSTERS, blocking_only, only

@@ -14,7 +14,7 @@ import kafkalite
 from kafkalite import Acl, Store, TopicPartition
 from kafkalite.api import producer as producer_module
 from kafkalite.api.store import engine_of
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.local import backend
 from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
 from kafkalite.network.protocol.apis.consumer_group_heartbeat import (

@@ -15,8 +15,8 @@ import pytest
 import kafkalite
 from kafkalite import Store, Topic, TopicPartition
 from kafkalite.api.store import engine_of
+from kafkalite.backend.scheduled import Scheduled
 from kafkalite.backup import Uploader, restore
-from kafkalite.common.scheduled import Scheduled
 from kafkalite.formats.records import batch, compression
 from kafkalite.mirror import Mirror
 from kafkalite.network.protocol.apis.fetch import FetchPartition, FetchTopic

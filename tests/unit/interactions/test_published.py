@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import OutcomeUnknownError, TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import TRANSACTIONAL
 from kafkalite.local.transactions.state_machine import Add, Claim, End, Event, Expire

@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import GroupInfo, GroupPartition, Store, TopicPartition
-from kafkalite.common import retry_note, wait_notes
+from kafkalite.backend import retry_note, wait_notes
 from kafkalite.console import diagnosis
 from kafkalite.metrics import StoreCollector
 from kafkalite.system import clock

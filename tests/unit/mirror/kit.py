@@ -8,7 +8,7 @@ from typing import Any
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.mirror import Mirror
 from kafkalite.network.server.logs.partition_log import Appended, PartitionLogs, ProducedBatch
 from kafkalite.network.server.logs.transactions import TransactionalProducer

@@ -6,9 +6,9 @@ import logging
 import pytest
 
 import kafkalite
-from kafkalite.log import end_repeated
 from kafkalite.registry import Registry
 from kafkalite.registry.subjects import RegistryState
+from kafkalite.runtime.log import end_repeated
 from tests.unit.registry.kit import call
 
 CONFLUENTS = [

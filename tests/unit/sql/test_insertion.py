@@ -15,7 +15,7 @@ from kafkalite.local.groups.admin import STATEMENT_GROUP
 
 pytest.importorskip("duckdb")
 
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import control, native
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.system import clock

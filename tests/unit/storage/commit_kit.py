@@ -1,6 +1,6 @@
 """Reads an engine's log, and fills its current segment."""
 
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment

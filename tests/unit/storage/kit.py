@@ -18,7 +18,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.storage import engine as engine_module

@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.api.writing.atomic_append import append_atomically
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import InterruptedCallError, KafkaliteError, OffsetConflictError, StoreFailedError
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine

@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import frame
 from kafkalite.storage.journal.place import resolve

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.backend.topic_state import TopicState, check_name
 from kafkalite.errors import (
     InvalidPartitionsError,
     InvalidTopicError,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import (
     OffsetConflictError,
     OutcomeUnknownError,

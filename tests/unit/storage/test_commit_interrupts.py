@@ -10,7 +10,7 @@ from typing import Any, Self
 import pytest
 
 from kafkalite import accelerator
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.storage import catalog_changes, commit
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk

@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import OutcomeUnknownError, StoreFailedError, StoreFullError
 from kafkalite.storage import catalog_changes
 from kafkalite.storage.engine import Engine

@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreBusyError
-from kafkalite.log import _add_null_handler, log
+from kafkalite.runtime.log import _add_null_handler, log
 from kafkalite.storage import opening, recovery
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock, disk, locks

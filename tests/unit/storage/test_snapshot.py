@@ -6,7 +6,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import ClosedError, UnknownTopicError
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import lifecycle

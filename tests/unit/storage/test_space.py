@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import StoreFullError
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.config import MIB
 from kafkalite.errors import ConfigError
 from kafkalite.storage import space

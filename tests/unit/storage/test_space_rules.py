@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.config import GIB, KIB, MIB
 from kafkalite.storage.space_rules import SMALL_FILES_BYTES, Usage, may_fill_segment, room, segment_limit
 

@@ -14,7 +14,7 @@ import kafkalite
 import kafkalite.aio
 from kafkalite import GroupMetadata, Store, StoreFullError
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Priority
+from kafkalite.backend.operation import Priority
 from kafkalite.storage.journal.segment import FIRST_SIZE
 from tests.conftest import OpenStore, require
 from tests.kit.manual_clock import ManualClock

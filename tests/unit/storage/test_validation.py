@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
-from kafkalite.common.topic_state import log_ids_of
+from kafkalite.backend.operation import Append
+from kafkalite.backend.topic_state import log_ids_of
 from kafkalite.errors import CorruptRecordError, UnsupportedError
 from kafkalite.formats.codec.internal_records import ShareSnapshot, StateBatch, TransactionLog
 from kafkalite.formats.records import conversion, envelope

@@ -12,7 +12,7 @@ import pytest
 
 from kafkalite import StoreFullError
 from kafkalite.errors import StorePermissionError
-from kafkalite.noop import always
+from kafkalite.runtime.noop import always
 from kafkalite.tasks import TaskContext, TaskNotFoundError, Tasks, retention
 from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import id_of

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from kafkalite.common import retry_note
+from kafkalite.backend import retry_note
 from kafkalite.workers import finished_note
 from kafkalite.workers.key_order import WINDOW_RECORDS
 from kafkalite.workers.marks import Mark

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from kafkalite import Backoff, RetryAfter
-from kafkalite.common.backoff import backoff_of
 from kafkalite.errors import ConfigError
 from kafkalite.system import clock
+from kafkalite.system.backoff import backoff_of
 
 
 def test_the_default_delays_span_minutes_and_are_capped() -> None:

@@ -9,11 +9,11 @@ from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka import admin as kafka
 
 from kafkalite import config, model
-from kafkalite.backend import Topics
-from kafkalite.common import retry_note
-from kafkalite.common.acls import sorted_acls
-from kafkalite.common.credentials import ITERATIONS
-from kafkalite.common.offsets import group_not_found
+from kafkalite.backend import retry_note
+from kafkalite.backend.acls import sorted_acls
+from kafkalite.backend.credentials import ITERATIONS
+from kafkalite.backend.offsets import group_not_found
+from kafkalite.backend.protocols import Topics
 from kafkalite.errors import (
     ConfigError,
     FencedMemberError,

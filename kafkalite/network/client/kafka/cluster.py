@@ -19,14 +19,14 @@ import confluent_kafka.admin
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
-from kafkalite import interrupts
-from kafkalite.common import calls
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend import calls
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import without_login
 from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
-from kafkalite.log import Outage, rarely
 from kafkalite.network.client.connection import SILENCE_TIMEOUT, ClusterConnection
 from kafkalite.network.client.failure import client_code, code_of, failure, translated
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import Outage, rarely
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port

@@ -10,8 +10,8 @@ from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 
-from kafkalite.backend import Fetched
-from kafkalite.common.read_limits import memory_of
+from kafkalite.backend.protocols import Fetched
+from kafkalite.backend.read_limits import memory_of
 from kafkalite.formats.records.runs import concatenate
 from kafkalite.network.client.kafka.reader import PartitionKey
 

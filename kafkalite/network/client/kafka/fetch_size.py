@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from confluent_kafka import TopicPartition
 
-from kafkalite.backend import Subscription, Topics
+from kafkalite.backend.protocols import Subscription, Topics
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.envelope import HEADER_SIZE

@@ -36,12 +36,12 @@ from typing import Any, Final, NamedTuple
 from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
 from kafkalite import model
-from kafkalite.backend import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
-from kafkalite.common import calls
-from kafkalite.common.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES, count_to_take
-from kafkalite.common.skips import reset_offset
-from kafkalite.common.topic_state import TopicState
-from kafkalite.common.turns import first_turns
+from kafkalite.backend import calls
+from kafkalite.backend.protocols import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
+from kafkalite.backend.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES, count_to_take
+from kafkalite.backend.skips import reset_offset
+from kafkalite.backend.topic_state import TopicState
+from kafkalite.backend.turns import first_turns
 from kafkalite.config import INT64_MAX, SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -57,7 +57,6 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.log import log, rarely
 from kafkalite.network.client.connection import MIN_TIMEOUT, PROBE_SECONDS
 from kafkalite.network.client.dead_members import JOINING
 from kafkalite.network.client.failure import client_code, code_of, failure
@@ -84,7 +83,8 @@ from kafkalite.network.client.kafka.reader import (
 )
 from kafkalite.network.client.native import extensions
 from kafkalite.network.protocol.apis.api_versions import WORKER_SOFTWARE
-from kafkalite.noop import never
+from kafkalite.runtime.log import log, rarely
+from kafkalite.runtime.noop import never
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS

@@ -22,15 +22,15 @@ from typing import Any, Final, TypeVar
 
 from confluent_kafka import TIMESTAMP_LOG_APPEND_TIME, TopicPartition
 
-from kafkalite.backend import Fetched, Range, Source, Topics
-from kafkalite.catch_up import CatchUpReader
-from kafkalite.common import calls
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend import calls
+from kafkalite.backend.catch_up import CatchUpReader
+from kafkalite.backend.protocols import Fetched, Range, Source, Topics
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.network.client.failure import client_code, failure
 from kafkalite.network.client.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait

@@ -17,11 +17,17 @@ from typing import Any, Final, NoReturn
 import confluent_kafka
 from confluent_kafka import admin as kafka
 
-from kafkalite import interrupts
-from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, ShareConfig, ShareEnds, Topics
-from kafkalite.common.skips import warn_of_removed_jobs
+from kafkalite.backend.protocols import (
+    Acknowledgement,
+    AcknowledgeType,
+    AcquiredBatch,
+    Exchange,
+    ShareConfig,
+    ShareEnds,
+    Topics,
+)
+from kafkalite.backend.skips import warn_of_removed_jobs
 from kafkalite.errors import InvalidRequestError, KafkaliteError, StorePermissionError, UnsupportedError
-from kafkalite.log import rarely
 from kafkalite.model import TopicPartition
 from kafkalite.network.client.connection import SETUP_TIMEOUT, ClusterConnection
 from kafkalite.network.client.failure import failure, translated, unsupported
@@ -34,7 +40,9 @@ from kafkalite.network.protocol.apis.describe_share_group_offsets import (
     RequestGroup,
     ResponseTopic,
 )
-from kafkalite.noop import never
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import rarely
+from kafkalite.runtime.noop import never
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait

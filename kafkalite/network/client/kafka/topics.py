@@ -17,7 +17,7 @@ from confluent_kafka.admin import (
 )
 
 from kafkalite import config
-from kafkalite.common.topic_state import TopicState, TopicStates
+from kafkalite.backend.topic_state import TopicState, TopicStates
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,

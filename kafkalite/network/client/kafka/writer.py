@@ -23,8 +23,8 @@ from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
-from kafkalite.backend import Commit, GroupOffsets, Topics
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.protocols import Commit, GroupOffsets, Topics
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
     ConfigError,

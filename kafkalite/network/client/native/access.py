@@ -3,8 +3,8 @@
 import contextlib
 from typing import Final
 
-from kafkalite.backend import AccessPolicy, RemoteAccess
-from kafkalite.common.credentials import MECHANISMS, check_password, check_user_name
+from kafkalite.backend.credentials import MECHANISMS, check_password, check_user_name
+from kafkalite.backend.protocols import AccessPolicy, RemoteAccess
 from kafkalite.errors import AuthenticationError, ConfigError
 from kafkalite.network.client.connection import ClusterConnection, Retries
 from kafkalite.network.client.native import extensions

@@ -7,7 +7,7 @@ is refused as too large is sent once more, with the current settings, and uncomp
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.split import split_to_fit
 from kafkalite.network.protocol.apis.commit import NO_OFFSET, CommitBatch

@@ -22,8 +22,8 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
-from kafkalite.backend import Commit, GroupOffsets, LetterCommit, MemberOffsets
-from kafkalite.common.operation import new_producer_id
+from kafkalite.backend.operation import new_producer_id
+from kafkalite.backend.protocols import Commit, GroupOffsets, LetterCommit, MemberOffsets
 from kafkalite.errors import (
     ConfigError,
     FencedMemberError,

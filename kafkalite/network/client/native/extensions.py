@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from typing import Any, TypeVar, cast
 
 from kafkalite import config
-from kafkalite.backend import Fetched, KeyPage, KeyRange, Source, Topics
-from kafkalite.common.shapes import require
-from kafkalite.common.topic_state import TopicState, check_description
+from kafkalite.backend.protocols import Fetched, KeyPage, KeyRange, Source, Topics
+from kafkalite.backend.topic_state import TopicState, check_description
 from kafkalite.errors import RecordTooLargeError, UnsupportedError
 from kafkalite.formats.records import batch
+from kafkalite.formats.shapes import require
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, SILENCE_TIMEOUT, ClusterConnection
 from kafkalite.network.client.native.batches import MAX_OFFSET
 from kafkalite.network.protocol.apis.admin import ADMIN, AdminRequest

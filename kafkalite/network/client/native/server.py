@@ -7,12 +7,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kafkalite import interrupts
-from kafkalite.backend import Admin, Topics
-from kafkalite.common.scheduled import Row, check_row
-from kafkalite.common.shapes import require
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.protocols import Admin, Topics
+from kafkalite.backend.scheduled import Row, check_row
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, StorePermissionError
+from kafkalite.formats.shapes import require
 from kafkalite.model import GroupInfo
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, ClusterConnection
 from kafkalite.network.client.dead_members import JOINING, LEAVE_SECONDS, leave_group
@@ -23,6 +22,7 @@ from kafkalite.network.client.native.access import ServerAccess
 from kafkalite.network.client.offsets import bounds, list_offsets, offsets_for_time
 from kafkalite.network.protocol.apis.admin import MAX_ITEMS
 from kafkalite.reports import CompactReport
+from kafkalite.runtime import interrupts
 from kafkalite.stats import PartitionStats
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

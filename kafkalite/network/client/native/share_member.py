@@ -12,12 +12,20 @@ import math
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType, AcquiredBatch, Exchange, Fetched, ShareConfig, ShareEnds
-from kafkalite.common.shapes import require
-from kafkalite.common.skips import warn_of_removed_jobs
+from kafkalite.backend.protocols import (
+    Acknowledgement,
+    AcknowledgeType,
+    AcquiredBatch,
+    Exchange,
+    Fetched,
+    ShareConfig,
+    ShareEnds,
+)
+from kafkalite.backend.skips import warn_of_removed_jobs
 from kafkalite.errors import FencedMemberError, KafkaTimeoutError, NotLeaderError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import batch
+from kafkalite.formats.shapes import require
 from kafkalite.model import TopicPartition
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, MIN_TIMEOUT, BrokerLink, ClusterConnection, Retries
 from kafkalite.network.client.native.extensions import validating
@@ -35,7 +43,7 @@ from kafkalite.network.protocol.apis.share import (
     ShareTopic,
 )
 from kafkalite.network.protocol.extension import error_of
-from kafkalite.noop import never
+from kafkalite.runtime.noop import never
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait

@@ -41,7 +41,7 @@ NO_OFFSET: Final = -1
 class CommitBatch(Struct):
     """A native batch for a log. The log id and the partition count are those with which its keys were routed.
 
-    If the records are scheduled, `schedule_ids` has each one's id (`common.scheduled`).
+    If the records are scheduled, `schedule_ids` has each one's id (`backend.scheduled`).
     """
 
     name: String

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.api.topic import Topic
-from kafkalite.backend import AccessPolicy, Admin, RemoteAccess, Topics
-from kafkalite.common.scheduled import SUFFIX
-from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.backend.protocols import AccessPolicy, Admin, RemoteAccess, Topics
+from kafkalite.backend.scheduled import SUFFIX
+from kafkalite.backend.topic_state import TopicState, check_name
 from kafkalite.config import KIB
 from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key

@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
-from kafkalite.common.credentials import ITERATIONS, MECHANISMS, check_user_name
+from kafkalite.backend.credentials import ITERATIONS, MECHANISMS, check_user_name
 from kafkalite.errors import ConfigError, InvalidRequestError, KafkaliteError
 from kafkalite.network.protocol.apis.alter_user_scram_credentials import (
     ALTER_USER_SCRAM_CREDENTIALS,

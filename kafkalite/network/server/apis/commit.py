@@ -14,11 +14,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 
-from kafkalite.common.encoder import missing_key, too_large
-from kafkalite.common.offsets import check_offset_values
-from kafkalite.common.operation import Append, Cancellation, Expectation
-from kafkalite.common.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import missing_key, too_large
+from kafkalite.backend.offsets import check_offset_values
+from kafkalite.backend.operation import Append, Cancellation, Expectation
+from kafkalite.backend.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
     CorruptRecordError,

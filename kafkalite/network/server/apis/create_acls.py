@@ -3,7 +3,7 @@
 They are refused if the client would lose the permission to change them. The first ACLs forbid everything else.
 """
 
-from kafkalite.common.acls import check_acl
+from kafkalite.backend.acls import check_acl
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.model import Acl
 from kafkalite.network.protocol.apis.create_acls import (

@@ -8,7 +8,7 @@ from functools import cache, partial
 from typing import Any
 
 from kafkalite import config
-from kafkalite.common.topic_state import check_name
+from kafkalite.backend.topic_state import check_name
 from kafkalite.errors import ConfigError, InvalidRequestError, InvalidTopicError, KafkaliteError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.network.protocol.apis.create_topics import (

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError
 from kafkalite.local.read.log_reader import bounds
 from kafkalite.network.protocol.apis.delete_records import (

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from itertools import groupby
 from typing import Final, TypeVar
 
-from kafkalite.common.acls import has_name
+from kafkalite.backend.acls import has_name
 from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.model import Acl, PatternType, Permission, ResourceType
 from kafkalite.network.protocol.apis.describe_acls import (

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from kafkalite.common.topic_state import TopicState, check_name
+from kafkalite.backend.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidRequestError, KafkaliteError, UnknownTopicError
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.network.protocol.apis.describe_configs import (

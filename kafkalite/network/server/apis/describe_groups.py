@@ -6,7 +6,7 @@ classic group, so that every tool shows the members in local processes.
 
 from collections import defaultdict
 
-from kafkalite.common.offsets import group_not_found
+from kafkalite.backend.offsets import group_not_found
 from kafkalite.errors import GroupNotFoundError, KafkaliteError
 from kafkalite.formats.codec.consumer_protocol import ConsumerProtocolAssignment
 from kafkalite.formats.codec.group_records import LOCAL_HOST

@@ -7,7 +7,7 @@ previous producer, and aborts its open transaction.
 
 from typing import Final
 
-from kafkalite.common.operation import new_producer_id
+from kafkalite.backend.operation import new_producer_id
 from kafkalite.errors import KafkaliteError
 from kafkalite.network.protocol.apis.init_producer_id import (
     INIT_PRODUCER_ID,

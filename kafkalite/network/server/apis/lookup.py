@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Any
 
-from kafkalite.backend import Fetched, KeyRange, Source
+from kafkalite.backend.protocols import Fetched, KeyRange, Source
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
 from kafkalite.formats.serde import resolve, resolve_key

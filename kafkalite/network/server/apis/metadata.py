@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kafkalite.common.topic_state import MAX_LISTED_PARTITIONS, TopicState, check_name
+from kafkalite.backend.topic_state import MAX_LISTED_PARTITIONS, TopicState, check_name
 from kafkalite.errors import KafkaliteError, NotLeaderError, TopicSettingsError, UnknownTopicError, UnknownTopicIdError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.network.protocol.apis.metadata import (

@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from kafkalite.common.offsets import group_not_found
+from kafkalite.backend.offsets import group_not_found
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.codec.consumer_protocol import SubscribedTopics
 from kafkalite.formats.codec.internal_records import check_group_id

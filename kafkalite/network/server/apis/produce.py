@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import compress
 from typing import Any, Final
 
-from kafkalite.common.topic_state import check_name
+from kafkalite.backend.topic_state import check_name
 from kafkalite.errors import (
     InvalidProducerEpochError,
     InvalidRecordError,

@@ -3,12 +3,12 @@
 After version 0, the SASL messages follow without a header, and not in SaslAuthenticate (`connection`).
 """
 
-from kafkalite.log import rarely
 from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest, SaslHandshakeResponse
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.endpoint import Endpoint
 from kafkalite.network.server.limits import MAX_FILTERS, MAX_JOIN_BYTES
+from kafkalite.runtime.log import rarely
 from kafkalite.system.loop.threads import READS
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend import (
+from kafkalite.backend.protocols import (
     MAX_ACQUIRE_TIMEOUT_MS,
     Acknowledgement,
     AcknowledgeType,

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import groupby, pairwise
 from typing import Final
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType
 from kafkalite.errors import InvalidRequestError, KafkaliteError
 from kafkalite.local.share_groups.membership import Client
 from kafkalite.local.share_groups.state_machine import Acquired

@@ -9,13 +9,12 @@ have a full session timeout to return.
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import GroupNotEmptyError, KafkaliteError
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.groups import admin, classic_log
 from kafkalite.local.groups.member import member_id_prefix
 from kafkalite.local.share_groups.membership import is_share_group
-from kafkalite.log import Outage
 from kafkalite.model import TopicPartition
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.groups.admission import Admission, MemberKey, Peer
@@ -35,6 +34,7 @@ from kafkalite.network.server.groups.classic_events import (
 )
 from kafkalite.network.server.groups.classic_state_machine import ClassicGroup
 from kafkalite.network.server.groups.offsets import Offsets, Write, commit
+from kafkalite.runtime.log import Outage
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG

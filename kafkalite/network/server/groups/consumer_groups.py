@@ -46,7 +46,6 @@ from kafkalite.local.groups.group_log import groups_with_clients, load
 from kafkalite.local.groups.heartbeat import LATE_MS, heartbeat_service
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.state_machine import GroupStateMachine
-from kafkalite.log import Outage
 from kafkalite.model import TopicPartition
 from kafkalite.network.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest, TopicPartitions
 from kafkalite.network.protocol.error_codes import ErrorCode
@@ -56,6 +55,7 @@ from kafkalite.network.server.groups.classic_groups import new_member_id
 from kafkalite.network.server.groups.offsets import Offsets, Write, commit
 from kafkalite.network.server.groups.patterns import MAX_MATCH_SECONDS, matching
 from kafkalite.network.server.limits import descriptors
+from kafkalite.runtime.log import Outage
 from kafkalite.storage import group_config
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot

@@ -10,7 +10,6 @@ from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kafkalite.formats.codec.internal_records import check_group_id
-from kafkalite.log import Outage
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError
 from kafkalite.network.server.groups.admission import Peer
@@ -19,7 +18,8 @@ from kafkalite.network.server.groups.classic_groups import ClassicGroups
 from kafkalite.network.server.groups.consumer_groups import ConsumerGroups
 from kafkalite.network.server.groups.migration import Migration
 from kafkalite.network.server.logs.transactions import Transactions
-from kafkalite.noop import do_nothing
+from kafkalite.runtime.log import Outage
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.engine import Engine
 from kafkalite.system.loop.threads import GROUPS, Threads, call_in_loop, outcome
 

@@ -15,7 +15,7 @@ Each change is one transaction, and a member keeps its id and its generation.
 import contextlib
 from collections.abc import Mapping, Sequence
 
-from kafkalite.common.operation import Append, Priority
+from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import ConfigError, GroupNotEmptyError
 from kafkalite.formats.codec.consumer_protocol import SubscribedTopics, owned_partitions
 from kafkalite.formats.codec.group_records import ClassicMember, GroupMetadata
@@ -26,7 +26,6 @@ from kafkalite.local.groups.group_log import LoadedGroup, load
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.state_machine import GROUP_ITSELF
 from kafkalite.local.groups.step import StepResult, step
-from kafkalite.log import Outage
 from kafkalite.network.protocol.apis.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError
@@ -50,6 +49,7 @@ from kafkalite.network.server.groups.classic_members import (
 )
 from kafkalite.network.server.groups.classic_state_machine import ClassicGroup, ClassicGroupMember
 from kafkalite.network.server.groups.consumer_groups import ClientMember, ConsumerGroups, HeartbeatOutcome, TopicAccess
+from kafkalite.runtime.log import Outage
 from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG

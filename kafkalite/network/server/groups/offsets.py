@@ -11,7 +11,7 @@ old, or an hour. Until then, a commit that changes only the metadata keeps the t
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import (
     FencedMemberError,
     GroupNotEmptyError,

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from kafkalite.config import MIB
-from kafkalite.extras import Extra
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError
+from kafkalite.runtime.extras import Extra
 from kafkalite.system import clock
 
 MAX_PATTERN_MEMORY: Final = MIB

@@ -16,13 +16,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kafkalite.backend import ShareConfig
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.protocols import ShareConfig
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import InvalidRequestError, KafkaliteError, StoreBusyError, UnknownTopicError
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.local.share_groups.member import LocalShareMember
 from kafkalite.local.share_groups.membership import Client
-from kafkalite.log import Outage
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError
 from kafkalite.network.server.groups.admission import Admission, MemberKey, Peer, subscription_bytes
@@ -30,6 +29,7 @@ from kafkalite.network.server.groups.share_member import PartitionId, ServedMemb
 from kafkalite.network.server.limits import descriptors
 from kafkalite.network.server.logs.partition_log import PartitionLogs
 from kafkalite.network.server.request_stream import RequestStream
+from kafkalite.runtime.log import Outage
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from kafkalite.system.loop.threads import Threads

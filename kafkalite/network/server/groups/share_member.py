@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from kafkalite import config
-from kafkalite.backend import Acknowledgement, AcknowledgeType
-from kafkalite.common.operation import Operation
-from kafkalite.common.skips import warn_of_removed_jobs
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Operation
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType
+from kafkalite.backend.skips import warn_of_removed_jobs
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError, CorruptRecordError, KafkaliteError
 from kafkalite.formats.records import envelope
 from kafkalite.formats.records.batch import decode

@@ -3,7 +3,7 @@
 from typing import Protocol
 
 from kafkalite.api.store import Store, engine_of, remote_access_of
-from kafkalite.backend import RemoteAccess
+from kafkalite.backend.protocols import RemoteAccess
 from kafkalite.errors import UnsupportedError
 from kafkalite.network.server.security.authentication import is_password
 from kafkalite.network.server.security.authorizer import Authorizer, Rules, parse_super_users

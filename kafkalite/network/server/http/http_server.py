@@ -19,7 +19,6 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import ConfigError, KafkaliteError
-from kafkalite.log import log, rarely
 from kafkalite.model import AclOperation, ResourceType
 from kafkalite.network.server.http.gate import Gate
 from kafkalite.network.server.limits import descriptors
@@ -27,6 +26,7 @@ from kafkalite.network.server.security.authentication import ANONYMOUS
 from kafkalite.network.server.security.authorizer import ClientIdentity
 from kafkalite.network.server.security.tls import TlsProvider
 from kafkalite.network.server.server import WILDCARD_LOOPBACKS, listen
+from kafkalite.runtime.log import log, rarely
 from kafkalite.system import disk, network
 
 MAX_CONNECTIONS: Final = 256

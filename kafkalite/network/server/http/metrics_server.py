@@ -12,7 +12,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import Metric
 
 from kafkalite.api.store import Store
-from kafkalite.common.acls import CLUSTER
+from kafkalite.backend.acls import CLUSTER
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.network.server.http.gate import gate_of
 from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response

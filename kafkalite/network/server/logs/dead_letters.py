@@ -1,4 +1,4 @@
-"""Recognizes the dead letters of remote consumer groups and queries, which no setting refuses (`common.dead_letter`).
+"""Recognizes the dead letters of remote consumer groups and queries, which no setting refuses (`backend.dead_letter`).
 
 A client's word is not enough: the letter must be a copy of the record that its headers name, in a topic whose offsets
 the commit has. So the client may read that record, and a share group would copy it for this client too. If the
@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import MAX_RECORD_BYTES
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.records import batch, envelope, native_check

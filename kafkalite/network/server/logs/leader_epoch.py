@@ -8,7 +8,7 @@ with the end of the epoch that it read last.
 
 from typing import Final
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.local.read.log_reader import bounds, header_at
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.storage.engine import Engine

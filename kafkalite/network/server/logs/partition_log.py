@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
-from kafkalite.common.operation import FIRST_RECEIPT_ID, Append, Operation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import FIRST_RECEIPT_ID, Append, Operation
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     CorruptRecordError,
     InvalidRecordError,

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from kafkalite.common.encoder import missing_key
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.encoder import missing_key
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import (
     InvalidRecordError,
@@ -22,9 +22,9 @@ from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.envelope import CODEC_BITS, HEADER_SIZE, SealedBatch
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.log import rarely
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError, code_of
+from kafkalite.runtime.log import rarely
 from kafkalite.storage import append_rules
 
 OLD_MAGICS: Final = (0, 1)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from kafkalite.api.store import Store, engine_of
-from kafkalite.common.topic_state import MAX_CACHED_TOPICS, TopicState, check_name, check_partitions
+from kafkalite.backend.topic_state import MAX_CACHED_TOPICS, TopicState, check_name, check_partitions
 from kafkalite.errors import (
     InvalidRequestError,
     InvalidTopicError,

@@ -12,8 +12,8 @@ import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from kafkalite.common.operation import Append, Priority, new_producer_id
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Priority, new_producer_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     ConfigError,
     InvalidProducerEpochError,
@@ -37,8 +37,8 @@ from kafkalite.local.transactions.state_machine import (
     refuse_fenced,
 )
 from kafkalite.local.transactions.transaction_log import decoded, open_transactions, read, step
-from kafkalite.log import Outage
 from kafkalite.model import TopicPartition
+from kafkalite.runtime.log import Outage
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import TRANSACTION_LOG
 from kafkalite.storage.snapshot import Snapshot

@@ -19,13 +19,13 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 
-from kafkalite.common.credentials import ITERATIONS, MECHANISMS
+from kafkalite.backend.credentials import ITERATIONS, MECHANISMS
 from kafkalite.errors import AuthenticationError
-from kafkalite.extras import Extra
-from kafkalite.log import rarely
 from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.request_stream import RequestStream
 from kafkalite.network.server.security.authorizer import ClientIdentity
+from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import rarely
 from kafkalite.storage.access import users
 from kafkalite.storage.access.users import Credential, Login
 from kafkalite.storage.engine import Engine

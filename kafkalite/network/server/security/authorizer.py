@@ -17,7 +17,7 @@ from functools import lru_cache
 from itertools import chain
 from typing import Final, NamedTuple
 
-from kafkalite.common.acls import ANY, CLUSTER, address_of, has_name
+from kafkalite.backend.acls import ANY, CLUSTER, address_of, has_name
 from kafkalite.errors import ConfigError, InvalidRequestError
 from kafkalite.model import Acl, AclOperation, ResourceType
 from kafkalite.storage.access.acls import read_acls, restriction

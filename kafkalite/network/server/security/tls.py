@@ -14,7 +14,7 @@ from typing import Final, Generic, NoReturn, TypeVar
 
 from kafkalite.config import refuse_pem
 from kafkalite.errors import ConfigError
-from kafkalite.log import log
+from kafkalite.runtime.log import log
 from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.common import wait_notes
+from kafkalite.backend import wait_notes
 from kafkalite.local.groups import stalls
 from tests.kit.manual_clock import until
 from tests.kit.procs import function

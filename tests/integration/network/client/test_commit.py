@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.backend import Commit, MemberOffsets, Topics
+from kafkalite.backend.protocols import Commit, MemberOffsets, Topics
 from kafkalite.errors import FencedMemberError
 from kafkalite.network.client.native import extensions
 from tests.conftest import OpenStore

@@ -13,7 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite import config
-from kafkalite.common.operation import Operation
+from kafkalite.backend.operation import Operation
 from kafkalite.errors import KafkaTimeoutError, OutcomeUnknownError
 from kafkalite.formats.records.native import Columns
 from kafkalite.network.client.kafka.writer import _Client, _Sent

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from kafkalite.backend import Commit, Topics
-from kafkalite.common.operation import Cancellation
+from kafkalite.backend.operation import Cancellation
+from kafkalite.backend.protocols import Commit, Topics
 from kafkalite.network.client.connection import BrokerLink
 from kafkalite.network.client.native import extensions
 from kafkalite.network.protocol.api import Api

@@ -10,7 +10,7 @@ import pytest
 
 from kafkalite import Delivery, KafkaTimeoutError, RecordMetadata, Store, StoreFullError
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Operation
+from kafkalite.backend.operation import Operation
 from kafkalite.errors import UnknownTopicError
 from tests.kit.manual_clock import ManualClock, until
 

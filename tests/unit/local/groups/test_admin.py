@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import (
     GroupNotEmptyError,
     GroupNotFoundError,

@@ -7,7 +7,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.local.groups.events import Install, Join, Leave
 from kafkalite.local.groups.group_log import LoadedGroup, TopicLookup, committed, groups, load, members_of
 from kafkalite.local.groups.state_machine import GroupStateMachine

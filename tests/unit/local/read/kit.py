@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import control
 from kafkalite.formats.records.envelope import TRANSACTIONAL, SealedBatch
 from kafkalite.storage.engine import Engine

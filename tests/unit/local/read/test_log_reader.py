@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Operation
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, StoreFullError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.local.read import log_reader

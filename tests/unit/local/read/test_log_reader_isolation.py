@@ -10,7 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records import control, native
 from kafkalite.local.read import log_reader
 from kafkalite.local.read.log_reader import LogReader

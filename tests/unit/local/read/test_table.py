@@ -9,7 +9,7 @@ import pytest
 
 from kafkalite import JSON, OffsetConflictError, Store, Topic
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch

@@ -3,7 +3,7 @@
 import random
 from collections import Counter
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType
 from kafkalite.local.share_groups.state_machine import (
     DONE,
     Acknowledge,

@@ -7,8 +7,8 @@ import pytest
 
 from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Exchange
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
+from kafkalite.backend.protocols import Exchange
 from kafkalite.errors import ConfigError, CorruptRecordError, DeserializationError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.local.read.log_reader import LogReader

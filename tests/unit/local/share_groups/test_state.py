@@ -6,7 +6,7 @@ import pytest
 
 from kafkalite import Store, Topic
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import ConfigError, CorruptRecordError, InvalidRecordStateError, StoreVersionError
 from kafkalite.storage.index import index
 from kafkalite.storage.journal.place import resolve

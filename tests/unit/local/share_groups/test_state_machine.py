@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.backend import Acknowledgement, AcknowledgeType
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType
 from kafkalite.local.share_groups.state_machine import (
     DONE,
     MAX_EXCESS,

@@ -10,8 +10,8 @@ import pytest
 
 from kafkalite import Store, config
 from kafkalite.api.store import engine_of
-from kafkalite.common.encoder import RawColumns
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.encoder import RawColumns
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import ConfigError, RecordTooLargeError, UnknownTopicError
 from kafkalite.formats.records import compression, native
 from tests.conftest import OpenStore

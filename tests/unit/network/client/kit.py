@@ -8,9 +8,9 @@ import pytest
 
 import kafkalite
 from kafkalite import config
-from kafkalite.backend import Commit, Topics
-from kafkalite.common.operation import Append, Expectation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Expectation
+from kafkalite.backend.protocols import Commit, Topics
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records import native
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.network.client.connection import ClusterConnection

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.backend import Commit, Topics
+from kafkalite.backend.protocols import Commit, Topics
 from kafkalite.errors import RecordTooLargeError
 from kafkalite.network.client.native import extensions
 from tests.unit.network.client.kit import TIMEOUT, append, connected, writer_of

@@ -13,9 +13,18 @@ import trustme
 import kafkalite
 from kafkalite import Acl, GroupMetadata, TopicPartition
 from kafkalite.api.store import engine_of
-from kafkalite.backend import Admin, Commit, GroupOffsets, KeyRange, MemberOffsets, RemoteAccess, Source, Topics
-from kafkalite.common.operation import Append, Cancellation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Cancellation
+from kafkalite.backend.protocols import (
+    Admin,
+    Commit,
+    GroupOffsets,
+    KeyRange,
+    MemberOffsets,
+    RemoteAccess,
+    Source,
+    Topics,
+)
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     AuthenticationError,
     FencedMemberError,

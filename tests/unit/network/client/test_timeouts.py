@@ -19,7 +19,7 @@ import pytest
 import kafkalite
 import kafkalite.aio
 import kafkalite.tasks
-from kafkalite.common import calls
+from kafkalite.backend import calls
 from kafkalite.errors import KafkaTimeoutError, NotLeaderError, OutcomeUnknownError
 from kafkalite.network.client import connection
 from kafkalite.network.client.kafka import member

@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 import kafkalite.aio
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, TopicPartition
-from kafkalite.backend import Commit
+from kafkalite.backend.protocols import Commit
 from kafkalite.network.client.failure import client_code
 from kafkalite.network.client.kafka.cluster import AdminClient, ConsumerClient
 from kafkalite.network.client.kafka.share_consumer import ShareConsumer

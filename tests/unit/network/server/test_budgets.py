@@ -15,7 +15,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.formats.records import batch, compression, envelope, kafka_v2, native, native_check
 from kafkalite.formats.records.compression import ZSTD

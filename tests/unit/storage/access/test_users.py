@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.credentials import MECHANISMS
+from kafkalite.backend.credentials import MECHANISMS
 from kafkalite.errors import ConfigError
 from kafkalite.storage.access import users
 

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Operation
+from kafkalite.backend.operation import Operation
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment

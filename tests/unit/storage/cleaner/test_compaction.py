@@ -11,7 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch as batches
 from kafkalite.formats.records import compression, control, native

@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, compression, envelope, kafka_v2, native
 from kafkalite.formats.records.conversion import to_v2

@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreFullError
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.envelope import parse, seal

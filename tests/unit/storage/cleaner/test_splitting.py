@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.conversion import to_v2
 from kafkalite.formats.records.split import LOOKUP_BATCH_RECORDS

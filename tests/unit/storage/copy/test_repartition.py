@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import TopicPartition, errors
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.formats.records import control, native
 from kafkalite.storage import opening

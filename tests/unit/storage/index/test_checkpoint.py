@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, StoreBusyError
-from kafkalite.log import log
+from kafkalite.runtime.log import log
 from kafkalite.storage import recovery
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import segment_space

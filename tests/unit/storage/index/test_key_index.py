@@ -2,7 +2,7 @@
 
 import pytest
 
-from kafkalite.common.operation import NO_RECORD, Append
+from kafkalite.backend.operation import NO_RECORD, Append
 from kafkalite.errors import UnsupportedError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import TRANSACTIONAL

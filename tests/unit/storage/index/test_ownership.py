@@ -12,7 +12,7 @@ import pytest
 
 from kafkalite import OffsetConflictError, Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.errors import KafkaliteError, StoreBusyError
 from kafkalite.storage.index import index
 from kafkalite.storage.index.reader_table import MAX_READERS

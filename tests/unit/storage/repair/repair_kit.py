@@ -4,7 +4,7 @@ from pathlib import Path
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append
+from kafkalite.backend.operation import Append
 from kafkalite.formats.records.envelope import parse
 from kafkalite.reports import RepairReport
 from tests.kit import small_store

@@ -10,11 +10,11 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import NotAStoreError, StoreNotFoundError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import seal
-from kafkalite.log import plural
+from kafkalite.runtime.log import plural
 from kafkalite.storage import catalog, recovery
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Positions

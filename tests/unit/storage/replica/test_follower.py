@@ -10,7 +10,7 @@ import pytest
 import kafkalite
 from kafkalite import Store
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import NO_RECORD, Append
+from kafkalite.backend.operation import NO_RECORD, Append
 from kafkalite.errors import NotLeaderError, OutcomeUnknownError, UnsupportedError
 from kafkalite.storage import catalog_changes
 from kafkalite.storage.cleaner import changed_logs

@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
+from kafkalite.backend.operation import Append, Operation
 from kafkalite.errors import GroupNotEmptyError
 from kafkalite.formats.records.envelope import seal
 from kafkalite.network.protocol.apis import alter_share_group_offsets, delete_share_group_offsets

@@ -12,7 +12,6 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.config import resolved
 from kafkalite.errors import StoreFailedError
-from kafkalite.log import log
 from kafkalite.metrics import StoreCollector
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from kafkalite.network.server.http import broker_metrics
@@ -20,6 +19,7 @@ from kafkalite.network.server.http import probe as probe_module
 from kafkalite.network.server.http.monitoring_port import MonitoringPort
 from kafkalite.network.server.http.probe import Probe
 from kafkalite.network.server.monitoring import BrokerState, Counters
+from kafkalite.runtime.log import log
 from kafkalite.system import clock, health
 from tests.kit.manual_clock import until
 from tests.kit.probes import get, scrape

@@ -12,8 +12,8 @@ import pytest
 import kafkalite
 from kafkalite import errors
 from kafkalite.api.store import engine_of
-from kafkalite.common.operation import Append, Operation
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.operation import Append, Operation
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records import batch, compression, control, kafka_v2
 from kafkalite.formats.records.envelope import (
     CONTROL,

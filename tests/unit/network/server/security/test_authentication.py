@@ -19,7 +19,6 @@ from scramp import ScramClient
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError
-from kafkalite.log import MAX_SIMILAR
 from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
 from kafkalite.network.protocol.apis.fetch import FETCH
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
@@ -30,6 +29,7 @@ from kafkalite.network.protocol.apis.sasl_authenticate import (
 from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
 from kafkalite.network.server import connection, request_stream
 from kafkalite.network.server.security import authentication
+from kafkalite.runtime.log import MAX_SIMILAR
 from kafkalite.storage.access import users
 from kafkalite.system import clock
 from tests.kit.wire_client import SIZE, WireClient

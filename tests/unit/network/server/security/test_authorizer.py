@@ -7,7 +7,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
-from kafkalite.common.acls import CLUSTER
+from kafkalite.backend.acls import CLUSTER
 from kafkalite.errors import ConfigError
 from kafkalite.network.server.security import authorizer
 from kafkalite.network.server.security.authorizer import MAX_CACHED_NAME_LENGTH, Authorizer, ClientIdentity, Rules

@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
-from kafkalite.common.acls import CLUSTER
+from kafkalite.backend.acls import CLUSTER
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import ResourceType
 from kafkalite.network.protocol.api import Api

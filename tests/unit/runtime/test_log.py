@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import log
 from kafkalite.errors import StoreBusyError
-from kafkalite.log import Outage, rarely
+from kafkalite.runtime import log
+from kafkalite.runtime.log import Outage, rarely
 from tests.conftest import OpenStore
 
 DAY = 86_400
 
 
 class Time:
-    """The clock and the timers of `kafkalite.log`."""
+    """The clock and the timers of `kafkalite.runtime.log`."""
 
     def __init__(self) -> None:
         self.now = 1000.0

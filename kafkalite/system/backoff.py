@@ -7,7 +7,7 @@ from typing import Final
 
 from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ConfigError
-from kafkalite.scalars import plain
+from kafkalite.runtime.scalars import plain
 
 MAX_SECONDS: Final = MAX_DELAY_MS // 1000
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, ClassVar, Final, NamedTuple
 
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.system import disk
 
@@ -61,7 +61,7 @@ class Prepared(NamedTuple):
 class Append(NamedTuple):
     """One batch for one log. With `expected_end`, the commit fails unless the log ends at that offset.
 
-    A batch of scheduled records has `schedule_ids`, one for each record (`common.scheduled`). It must pass through
+    A batch of scheduled records has `schedule_ids`, one for each record (`backend.scheduled`). It must pass through
     `storage.delayed.schedule`, which diverts it to the log of delayed records.
     """
 

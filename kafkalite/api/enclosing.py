@@ -34,7 +34,7 @@ A consumer group delivers records without running Python code. This tells it whe
 
 
 class Backend(Protocol):
-    """What identifies the store of a `kafkalite.backend.Backend`."""
+    """What identifies the store of a `kafkalite.backend.protocols.Backend`."""
 
     @property
     def location(self) -> str: ...

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from kafkalite import Store, Topic, optional
-from kafkalite.common.encoder import RawColumns
+from kafkalite.backend.encoder import RawColumns
 from kafkalite.errors import ConfigError, InvalidRecordError, RecordTooLargeError, SerializationError
 from kafkalite.system import clock
-from tests.unit.common.kit import only
+from tests.unit.backend.kit import only
 
 pytestmark = pytest.mark.store(durability="none")
 

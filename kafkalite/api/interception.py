@@ -13,12 +13,12 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
-from kafkalite import interrupts
-from kafkalite.common import enclosing
+from kafkalite.api import enclosing
 from kafkalite.errors import SerializationError
 from kafkalite.formats.records.native import HeaderTuple
-from kafkalite.log import rarely
 from kafkalite.model import Record
+from kafkalite.runtime import interrupts
+from kafkalite.runtime.log import rarely
 
 T = TypeVar("T")
 

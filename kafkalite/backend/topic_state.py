@@ -14,10 +14,10 @@ from itertools import accumulate, chain
 from typing import Any, Final
 
 from kafkalite import config
-from kafkalite.common.shapes import INT64, NATURAL, require
 from kafkalite.errors import InvalidPartitionsError, InvalidTopicError, TopicSettingsError, UnknownPartitionError
-from kafkalite.log import plural
+from kafkalite.formats.shapes import INT64, NATURAL, require
 from kafkalite.model import INTERNAL_TOPICS
+from kafkalite.runtime.log import plural
 
 MAX_PARTITIONS: Final = 1_000_000
 MAX_LISTED_PARTITIONS: Final = 2_000_000

@@ -25,8 +25,8 @@ from functools import cache, partialmethod
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol
 
-from kafkalite import interrupts
 from kafkalite.errors import KafkaliteError
+from kafkalite.runtime import interrupts
 
 if TYPE_CHECKING:
     import logging

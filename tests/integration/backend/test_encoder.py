@@ -1,4 +1,4 @@
-"""Integration tests that extend `tests/unit/common/test_encoder.py`."""
+"""Integration tests that extend `tests/unit/backend/test_encoder.py`."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,7 +7,7 @@ from kafkalite import (
     Store,
 )
 from tests.kit import procs
-from tests.unit.common.kit import only
+from tests.unit.backend.kit import only
 
 OpenStore = Callable[..., Store]
 

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from kafkalite.common.shapes import INT64, require
 from kafkalite.formats.records.native import HeaderTuple, arrays_of
 from kafkalite.formats.records.partitioner import KeyPartitions
+from kafkalite.formats.shapes import INT64, require
 from kafkalite.system import disk
 
 SUFFIX: Final = Struct(">QQ")
@@ -27,7 +27,7 @@ _KEY_NUMBER_SIZE: Final = 8
 """The size of the number at the end of a key."""
 _TOPIC_ID_SIZE: Final = 16
 _SHAPE: Final = (int | None, INT64, bytes | None, bytes | None, [(str, bytes | None)], bytes)
-"""A row's value, in the notation of `common.shapes`: the fields of `Scheduled`, and the schedule id."""
+"""A row's value, in the notation of `formats.shapes`: the fields of `Scheduled`, and the schedule id."""
 Row = tuple[bytes, bytes]
 """A key and its value."""
 

@@ -6,7 +6,7 @@ LOGGERS = ["kafkalite", "kafkalite.mirror", "kafkalite.sql", "kafkalite.tasks", 
 PROGRAM = """
 import logging, sys
 import kafkalite.mirror, kafkalite.sql.pipeline, kafkalite.tasks, kafkalite.workers
-from kafkalite.log import end_silence
+from kafkalite.runtime.log import end_silence
 
 for name in sys.argv[1:]:
     logging.getLogger(name).warning("too early")

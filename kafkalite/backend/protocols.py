@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
-from kafkalite.common.operation import Cancellation, Operation
-from kafkalite.common.topic_state import TopicState, matching
-from kafkalite.common.unstored_sends import SendBarrier
+from kafkalite.api.writing.unstored_sends import SendBarrier
+from kafkalite.backend.operation import Cancellation, Operation
+from kafkalite.backend.topic_state import TopicState, matching
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.formats.records.runs import size_of
@@ -181,7 +181,7 @@ class Commit(Operation):
 class LetterCommit(Commit):
     """A dead letter, the copy of a record that a group could not process, together with that group's offset.
 
-    Neither the topic's append rules nor `max_commit_bytes` apply to it (`common.dead_letter`).
+    Neither the topic's append rules nor `max_commit_bytes` apply to it (`backend.dead_letter`).
     """
 
     is_local_producer = False
@@ -307,7 +307,7 @@ class MemberConfig(NamedTuple):
     is_worker: bool = False
     """Whether the member must not stop at the end while partitions are still moving between members.
 
-    Such a member also keeps to `common.read_limits`.
+    Such a member also keeps to `backend.read_limits`.
     """
 
 
@@ -484,7 +484,7 @@ class ShareConfig(NamedTuple):
     has_priority: bool = False
     """Whether a record is acquired only if no earlier source has one available."""
     is_worker: bool = False
-    """Whether the member keeps to `common.read_limits`."""
+    """Whether the member keeps to `backend.read_limits`."""
 
     def retention_ms(self, topic: str) -> float:
         """Return the retention of one of the member's topics, or infinity for any other topic."""
@@ -671,7 +671,7 @@ class Topics(Protocol):
 
     @idempotent
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
-        """Return the next rows of scheduled records (`common.scheduled`) after the row key `after`; none at the end."""
+        """Return the next rows of scheduled records (`backend.scheduled`) after the row key `after`; none at the end."""
 
     @idempotent
     def scheduled_count(self, topic: TopicState) -> int:

@@ -7,7 +7,7 @@ from threading import current_thread, main_thread
 from typing import Final
 
 from kafkalite.errors import UnsupportedError
-from kafkalite.log import rarely
+from kafkalite.runtime.log import rarely
 
 MIN_VERSIONS: Final = {
     "cli": {"click": "8.1", "rich-click": "1.9", "rich": "13.9", "prompt-toolkit": "3.0.43", "watchfiles": "1.0"},

@@ -50,7 +50,7 @@ def helper_command(name: str, *options: str) -> list[str]:
     package_name, _, _ = name.rpartition(".")
     package_path = list(sys.modules[package_name].__path__)
     search_path = [str(entry) for entry in sys.path if entry]
-    kafkalite_parent = Path(__file__).parents[1]
+    kafkalite_parent = Path(__file__).parents[2]
     search_path.append(str(kafkalite_parent))
 
     launcher = _LAUNCHER.format(path=search_path, name=name, package=package_path)

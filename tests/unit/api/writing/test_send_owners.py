@@ -6,8 +6,8 @@ from contextvars import copy_context
 import pytest
 
 import kafkalite
-from kafkalite.common.send_owners import SendOwner, context_owner
-from kafkalite.common.unstored_sends import temporary_barrier
+from kafkalite.api.writing.send_owners import SendOwner, context_owner
+from kafkalite.api.writing.unstored_sends import temporary_barrier
 from kafkalite.errors import DeliveryError
 
 

@@ -20,10 +20,11 @@ from itertools import chain, islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
 from kafkalite import accelerator
-from kafkalite.common import calls, interception
-from kafkalite.common.operation import NO_RECORD, Expectation
-from kafkalite.common.scheduled import new_id
-from kafkalite.common.topic_state import TopicState
+from kafkalite.api import interception
+from kafkalite.backend import calls
+from kafkalite.backend.operation import NO_RECORD, Expectation
+from kafkalite.backend.scheduled import new_id
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import MAX_RECORD_BYTES, MIB
 from kafkalite.errors import (
     ConfigError,
@@ -40,9 +41,9 @@ from kafkalite.formats.records.native import NO_HEADERS, HeaderTuple
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.formats.serde import BatchSerde, recorded, serialize_column
 from kafkalite.formats.serde.spec import serializer_of, without_optional
-from kafkalite.log import plural
 from kafkalite.model import Headers, Raw
-from kafkalite.scalars import plain
+from kafkalite.runtime.log import plural
+from kafkalite.runtime.scalars import plain
 from kafkalite.system import clock
 
 K = TypeVar("K")

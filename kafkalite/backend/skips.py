@@ -4,8 +4,8 @@ Only the log start offset counts, which retention and `delete_records` raise. Th
 """
 
 from kafkalite.errors import OffsetOutOfRangeError
-from kafkalite.log import warn_visibly
 from kafkalite.model import TopicPartition
+from kafkalite.runtime.log import warn_visibly
 
 _ADVICE = "If retention removed them, increase the topic's retention_ms or retention_bytes"
 

@@ -6,8 +6,8 @@ letter: the store already holds the record, and the group could not pass it othe
 
 from typing import Any
 
-from kafkalite.common.encoder import RawColumns, TopicEncoder
-from kafkalite.common.operation import Append
+from kafkalite.backend.encoder import RawColumns, TopicEncoder
+from kafkalite.backend.operation import Append
 from kafkalite.formats.records.dead_letter import letter_headers
 from kafkalite.formats.records.native import Columns
 

@@ -24,11 +24,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
-from kafkalite.common import calls
+from kafkalite.backend import calls
 from kafkalite.errors import DeliveryError, KafkaliteError, KafkaTimeoutError
-from kafkalite.log import rarely
 from kafkalite.model import Record
-from kafkalite.noop import never
+from kafkalite.runtime.log import rarely
+from kafkalite.runtime.noop import never
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.member_file import NO_POSITIONS, MemberFile

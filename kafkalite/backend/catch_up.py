@@ -21,8 +21,8 @@ from collections.abc import Callable, Mapping, Sequence
 from heapq import heappop, heappush
 from typing import Final, TypeVar
 
-from kafkalite.backend import Fetched, Range, Reader, Source, Topics
-from kafkalite.common.topic_state import TopicState
+from kafkalite.backend.protocols import Fetched, Range, Reader, Source, Topics
+from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.model import TopicPartition

@@ -1,0 +1,1 @@
+"""What it takes to be a guest in the application's Python process."""
