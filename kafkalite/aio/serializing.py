@@ -35,7 +35,7 @@ def raw_handle(topic: Topic[Any, Any] | str) -> Any:
     handle = _raw_handles.get(topic)
     if handle is None:
         handle = Topic(topic._store, topic._state, SerializedSerde(topic.key_serde), SerializedSerde(topic.value_serde))
-        handle._encoder.is_intercepted = topic._encoder.is_intercepted
+        handle._encoder.interceptors = topic._encoder.interceptors
         _raw_handles[topic] = handle
     return handle
 

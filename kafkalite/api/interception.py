@@ -112,6 +112,12 @@ def _calling_hook(name: str, hook: str) -> Iterator[None]:
 # Sending
 
 
+def add_headers(topic: str, own_headers: list[HeaderTuple]) -> list[HeaderTuple]:
+    """Return the headers of each record of one send, followed by those that the interceptors add."""
+    additions = headers_for(SendInfo(topic, len(own_headers)))
+    return [with_additions(headers, additions) for headers in own_headers]
+
+
 def headers_for(send: SendInfo) -> list[HeaderTuple]:
     """Return the headers that each interceptor adds to a send."""
     # An interceptor, or a log handler that reports its error, may send records too. That must not recurse.

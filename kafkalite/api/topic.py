@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast
 
 from kafkalite import accelerator
 from kafkalite import config as config_table
-from kafkalite.api import enclosing
+from kafkalite.api import enclosing, interception
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, error_with_record
 from kafkalite.api.display import Tail
 from kafkalite.api.enclosing import may_be_enclosed
@@ -125,7 +125,12 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         self._lossless_key_type = lossless_type(key)
         self._topic_source = Source(state, key, value)
         self._encoder: TopicEncoder[K, V] = TopicEncoder(
-            state, key, value, current=partial(_refresh_state, self._backend), is_remote=self._backend.is_remote
+            state,
+            key,
+            value,
+            current=partial(_refresh_state, self._backend),
+            is_remote=self._backend.is_remote,
+            interceptors=interception,
         )
 
     def __repr__(self) -> str:
@@ -1183,7 +1188,7 @@ def encoder_of(topic: object, backend: Backend) -> TopicEncoder[Any, Any]:
 
 def without_interceptors(topic: Topic[K, V]) -> Topic[K, V]:
     """Hide from interceptors what is sent through a handle, such as copies. Returns the same handle."""
-    topic._encoder.is_intercepted = False
+    topic._encoder.interceptors = None
     return topic
 
 
@@ -1205,9 +1210,13 @@ def transaction_encoder_of(topic: object, handle: Handle, deadline: Deadline) ->
     if state.topic_id != topic._state.topic_id:
         raise UnknownTopicError(f"topic {topic.name!r} was deleted and created again: get it again with store.topic()")
     encoder = TopicEncoder(
-        state, topic.key_serde, topic.value_serde, current=partial(_refresh_state, backend), is_remote=True
+        state,
+        topic.key_serde,
+        topic.value_serde,
+        current=partial(_refresh_state, backend),
+        is_remote=True,
+        interceptors=topic._encoder.interceptors,
     )
-    encoder.is_intercepted = topic._encoder.is_intercepted
     return handle.adopted_encoders.add(topic._encoder, encoder)
 
 

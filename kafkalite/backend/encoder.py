@@ -17,10 +17,9 @@ that it is not scheduled. Its *schedule id* is the handle with which it can be c
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kafkalite import accelerator
-from kafkalite.api import interception
 from kafkalite.backend import calls
 from kafkalite.backend.operation import NO_RECORD, Expectation
 from kafkalite.backend.scheduled import new_id
@@ -161,6 +160,17 @@ def single_key(keys: Iterable[Raw] | None) -> Raw:
     return distinct_keys.pop() if len(distinct_keys) == 1 else None
 
 
+class SendInterceptors(Protocol):
+    """What adds the application's headers to records. The module `api.interception` implements it."""
+
+    @property
+    def send_hooks(self) -> Sequence[object]:
+        """The installed functions. While there are none, no header is added."""
+
+    def add_headers(self, topic: str, own_headers: list[HeaderTuple]) -> list[HeaderTuple]:
+        """Return the headers of each record of one send, followed by those that the interceptors add."""
+
+
 class TopicEncoder(Generic[K, V]):
     """Turns keys and values of one topic into batches. Threads may share it.
 
@@ -176,14 +186,15 @@ class TopicEncoder(Generic[K, V]):
         current: Callable[[TopicState], TopicState],
         *,
         is_remote: bool = False,
+        interceptors: SendInterceptors | None = None,
     ) -> None:
         self.state = state
         self._current = current
         self._is_remote = is_remote
         self._past_ms = 0
         """A time that has passed. Timestamps up to it are accepted without reading the clock."""
-        self.is_intercepted = not state.name.startswith("_")
-        """Whether interceptors may add headers. As in Kafka, a leading underscore marks an internal topic."""
+        self.interceptors = None if state.name.startswith("_") else interceptors
+        """None if no headers may be added. As in Kafka, a leading underscore marks an internal topic."""
 
         self.serialize_key = serializer_of(without_optional(key))
         """Serializes a key that is not None."""
@@ -230,12 +241,10 @@ class TopicEncoder(Generic[K, V]):
 
     def intercepted(self, headers: Headers) -> HeaderTuple:
         """Return one record's headers, followed by those that the interceptors add."""
-        return interception.with_additions(header_tuple(headers), self._added_headers(1))
-
-    def _added_headers(self, record_count: int) -> list[HeaderTuple]:
-        if not self.is_intercepted or not record_count:
-            return []
-        return interception.headers_for(interception.SendInfo(self.state.name, record_count))
+        own_headers = header_tuple(headers)
+        if self.interceptors is None:
+            return own_headers
+        return self.interceptors.add_headers(self.state.name, [own_headers])[0]
 
     def check_formats(self, keys: Sequence[Raw], values: Sequence[Raw], max_block: float | None = None) -> None:
         """Raise `TopicSettingsError` unless the topic accepts the formats of these serialized keys and values now."""
@@ -523,7 +532,8 @@ class TopicEncoder(Generic[K, V]):
 
         # The fast path is for values that are bytes already, and all go to one partition.
         has_only_values = keys is None and headers is None and timestamps_ms is None and due_ms is None
-        if has_only_values and partition is not None and not self.state.is_compacted and not interception.send_hooks:
+        is_intercepted = self.interceptors is not None and bool(self.interceptors.send_hooks)
+        if has_only_values and partition is not None and not self.state.is_compacted and not is_intercepted:
             if not isinstance(values, list | tuple):
                 values = list(checked_column(values))
             batch = self._try_seal_bytes(values)
@@ -616,10 +626,9 @@ class TopicEncoder(Generic[K, V]):
         header_column = None
         if headers is not None:
             header_column = [header_tuple(pairs) for pairs in _column_of_length(headers, count, "headers")]
-        if interception.send_hooks and validate:
-            additions = self._added_headers(count)
-            own_headers = header_column or repeat(NO_HEADERS, count)
-            header_column = [interception.with_additions(pairs, additions) for pairs in own_headers]
+        if validate and count and self.interceptors is not None and self.interceptors.send_hooks:
+            own_headers = header_column or [NO_HEADERS] * count
+            header_column = self.interceptors.add_headers(self.state.name, own_headers)
 
         timestamp_column = None
         if timestamps_ms is not None:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
-from kafkalite.api.writing.unstored_sends import SendBarrier
 from kafkalite.backend.operation import Cancellation, Operation
 from kafkalite.backend.topic_state import TopicState, matching
 from kafkalite.errors import CorruptRecordError
@@ -22,6 +21,7 @@ from kafkalite.formats.serde import BatchSerde
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMetadata, SettingInfo, TopicPartition
 from kafkalite.system.access import FileAccess
 from kafkalite.system.clock import Deadline
+from kafkalite.system.member_file import MemberFile
 from kafkalite.system.wakeup import Wait
 
 if TYPE_CHECKING:
@@ -293,6 +293,19 @@ class Listener(Protocol):
         """Return whether the application has called the group's `stop`."""
 
 
+class EarlierSends(Protocol):
+    """The sends of this process that a member's commits must not pass. `api.writing.unstored_sends` tracks them."""
+
+    needs_check: bool
+    """Whether a send has failed. The member then stops waiting for records, so that the API can raise the error."""
+
+    def try_flush(self) -> bool:
+        """Store the sends so far. Return whether an automatic commit may be made."""
+
+    def limit_file(self, file: MemberFile) -> None:
+        """Keep the commits that others make from this member's file from passing an unstored send."""
+
+
 class MemberConfig(NamedTuple):
     """The parameters for joining a consumer group."""
 
@@ -300,7 +313,7 @@ class MemberConfig(NamedTuple):
     subscription: Subscription
     settings: Mapping[str, Any]
     listener: Listener
-    sends: SendBarrier
+    sends: EarlierSends
     """Holds back automatic commits until this process's earlier sends are stored. The API flushes it before others."""
     wait: Wait | None = None
     """Replaces the backend's own way to sleep; asyncio passes one that raises."""
@@ -671,7 +684,7 @@ class Topics(Protocol):
 
     @idempotent
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
-        """Return the next rows of scheduled records (`backend.scheduled`) after the row key `after`; none at the end."""
+        """Return the next rows of scheduled records (`scheduled`) after the row key `after`; none at the end."""
 
     @idempotent
     def scheduled_count(self, topic: TopicState) -> int:

@@ -15,7 +15,7 @@ learns whether the member is alive. A pid is never trusted. The file, in words o
     7  cells            three words for each partition:
                         its log id
                         the confirmed position: the member has processed all records before that offset
-                        the limit: the sends for all records before that offset are stored (`api.writing.unstored_sends`)
+                        the limit: the sends for all records before it are stored (`api.writing.unstored_sends`)
 
 Each word is written atomically, so SIGKILL leaves it old or new. The member keeps a cell for each partition that it
 has ever owned. A reader of a cell checks in the group which member owns the partition now. The file grows and never

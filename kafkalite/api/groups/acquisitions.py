@@ -10,8 +10,8 @@ The next acquisition writes the pending acknowledgements; without one, the backg
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work
 needs few commits. Ready records that were never delivered return to the group, and that delivery does not count.
 
-An acknowledgement that finishes a record waits for the earlier sends of this process (`api.writing.unstored_sends`). The
-member acquires no records meanwhile.
+An acknowledgement that finishes a record waits for the earlier sends of this process (`api.writing.unstored_sends`).
+The member acquires no records meanwhile.
 
 Sends are numbered in order. `sends.holds_back(number)` tells whether any up to that number is unstored or has failed,
 and `sends.check()` raises `DeliveryError` if the program has ignored the error of a failed one.
