@@ -7,8 +7,8 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
 from kafkalite.formats.avro import bounded
-from kafkalite.formats.protobuf import descriptors, printer
-from kafkalite.registry import avro, json_constraints, json_schema, protobuf
+from kafkalite.formats.protobuf import descriptors
+from kafkalite.registry import avro, json_constraints, json_schema, protobuf, protobuf_canonical, protobuf_printer
 from kafkalite.registry.api_error import INVALID_SCHEMA, ApiError
 from kafkalite.runtime.noop import never
 
@@ -61,7 +61,7 @@ def from_request(
         reject("the schema is empty")
     loaded = _parse(fields, dependencies_of(fields))
     with _rejecting(kind):
-        text = printer.to_text(loaded) if is_serialized(fields) else fields["schema"]
+        text = protobuf_printer.to_text(loaded) if is_serialized(fields) else fields["schema"]
     return fields | {"schema": text, DESCRIPTOR: descriptors.encode(loaded.proto)}
 
 
@@ -117,7 +117,7 @@ def identity(fields: Fields) -> str:
     """
     if fields.get("schemaType") == PROTOBUF:
         with _rejecting(PROTOBUF):
-            text = descriptors.canonical(fields[DESCRIPTOR]) if DESCRIPTOR in fields else fields["schema"]
+            text = protobuf_canonical.canonical(fields[DESCRIPTOR]) if DESCRIPTOR in fields else fields["schema"]
         return json.dumps({**fields, "schema": text, DESCRIPTOR: None}, sort_keys=True)
     parsed = document(fields["schema"])
     if fields.get("schemaType", AVRO) == AVRO:

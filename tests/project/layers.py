@@ -139,6 +139,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.protobuf": "Protobuf's descriptors and messages (extra `registry`)",
         "formats.tables.protobuf_fields": "their column types, imported when a topic has them",
         "registry.protobuf": "compares Protobuf schemas",
+        "registry.protobuf_printer": "writes them as text",
     },
     "prometheus_client": {
         "metrics": "a collector of it (extra `metrics`)",

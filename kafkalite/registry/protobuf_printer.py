@@ -13,7 +13,8 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, message_factory, text_encoding, text_format
 from google.protobuf.message import DecodeError
 
-from kafkalite.formats.protobuf.descriptors import LoadedSchema, default_json_name
+from kafkalite.formats.protobuf.descriptors import LoadedSchema
+from kafkalite.registry.protobuf_canonical import default_json_name
 
 Field: Final = descriptor_pb2.FieldDescriptorProto
 MAX_FIELD_NUMBER: Final = 2**29 - 1
