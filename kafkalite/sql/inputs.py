@@ -11,8 +11,9 @@ import duckdb
 import pyarrow as pa
 
 from kafkalite.errors import OffsetOutOfRangeError, QueryError
-from kafkalite.formats.tables.chunk import Chunk, latest
+from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import quoted
+from kafkalite.sql.chunks import latest
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.topics import SourceTopic
 

@@ -6,10 +6,11 @@ from datetime import timedelta
 from itertools import islice
 
 from kafkalite.api import enclosing
-from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches, from_records, latest
+from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, SAMPLE_RECORDS, Layout, sample
 from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, offset_ranges, read_ranges
 from kafkalite.model import EPOCH
+from kafkalite.sql.chunks import from_records, latest
 from kafkalite.sql.table import Condition
 from kafkalite.sql.topics import RawTopic, SourceTopic
 

@@ -5,17 +5,15 @@ arrays therefore reads chunks of a few thousand records.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from kafkalite.formats.records.native import Columns, pick
 from kafkalite.formats.tables.readers import RawBatch, TopicReader
-from kafkalite.model import Position, RawRecord
+from kafkalite.model import Position
 
 CHUNK_RECORDS: Final = 4096
 CHUNK_BYTES: Final = 16 << 20
 """A chunk is full when it has this many records, or this many bytes of values."""
-RECORDS_PER_SIZE_CHECK: Final = 64
 POLL_SECONDS: Final = 0.1
 """The longest time that `ChunkFollower.poll` waits for a batch."""
 
@@ -82,23 +80,6 @@ def from_batches(batches: Iterable[RawBatch]) -> Iterator[Chunk]:
         yield builder.build()
 
 
-def from_records(records: Iterator[RawRecord]) -> Iterator[Chunk]:
-    """Combine a finite number of records into chunks."""
-    while True:
-        rows: list[RawRecord] = []
-        size = 0
-        while len(rows) < CHUNK_RECORDS and size < CHUNK_BYTES:
-            more = list(islice(records, RECORDS_PER_SIZE_CHECK))
-            if not more:
-                break
-            rows += more
-            size += size_of([record.value for record in more])
-        if not rows:
-            return
-        _, partitions, *columns = zip(*rows, strict=True)
-        yield Chunk(partitions, Columns(*columns))
-
-
 class ChunkFollower:
     """Follows a topic in chunks. A chunk ends at the end offsets that the topic had when the chunk began.
 
@@ -140,19 +121,3 @@ class ChunkFollower:
             chunk = self.poll()
             if chunk is not None:
                 yield chunk
-
-
-def latest(chunks: Iterable[Chunk]) -> Iterator[Chunk]:
-    """Yield the last record of each key, oldest first, without tombstones. Keeps these records in memory."""
-    # A row is (partition, offset, timestamp, key, value, headers).
-    by_key: dict[tuple[int, bytes | None], tuple[Any, ...]] = {}
-    for chunk in chunks:
-        for row in zip(chunk.partitions, *chunk.columns, strict=True):
-            key = (row[0], row[3])
-            by_key.pop(key, None)  # so that the key moves to the end
-            by_key[key] = row
-
-    rows = [row for row in by_key.values() if row[4] is not None]
-    for start in range(0, len(rows), CHUNK_RECORDS):
-        partitions, *columns = zip(*rows[start : start + CHUNK_RECORDS], strict=True)
-        yield Chunk(partitions, Columns(*columns))
