@@ -556,27 +556,6 @@ ERRORS: tuple[type[KafkaliteError], ...] = tuple(
 __all__ += [error_class.__name__ for error_class in ERRORS]
 
 
-def may_quote_data(error: BaseException) -> bool:
-    """Return whether an exception is an error of serialization, or has one among its causes or in its group.
-
-    The message of such an error quotes the data, and the exceptions around it may repeat that message.
-    """
-    seen_ids = set()
-    pending: list[BaseException | None] = [error]
-    while pending:
-        current = pending.pop()
-        if current is None or id(current) in seen_ids:
-            continue
-        if isinstance(current, SerializationError | DeserializationError):
-            return True
-
-        seen_ids.add(id(current))
-        pending += (current.__cause__, current.__context__)
-        if isinstance(current, BaseExceptionGroup):
-            pending += current.exceptions
-    return False
-
-
 def text_of(error: object, max_length: int = 4096) -> str:
     """Return the text of a user's exception so that it can be stored: shortened, and without lone surrogates."""
     try:

@@ -1,1 +1,1 @@
-"""Integrations with other packages, on the public API. Each module needs the extra of its name."""
+"""Integrations with other packages, on the public API. Each integration needs the extra of its name."""

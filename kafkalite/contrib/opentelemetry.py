@@ -16,7 +16,7 @@ from functools import cache
 from typing import Any, Final
 
 from kafkalite import Defer, Record, __version__, interceptors
-from kafkalite.errors import may_quote_data
+from kafkalite.contrib.quoted_data import may_quote_data
 from kafkalite.interceptors import AttemptInfo, SendInfo
 from kafkalite.runtime.extras import Extra
 

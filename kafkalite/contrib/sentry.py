@@ -19,7 +19,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite import interceptors
-from kafkalite.errors import TaskTimeoutError, WorkerError, WorkerLostError, may_quote_data
+from kafkalite.contrib.quoted_data import may_quote_data
+from kafkalite.errors import TaskTimeoutError, WorkerError, WorkerLostError
 from kafkalite.interceptors import AttemptInfo
 from kafkalite.runtime.extras import Extra
 from kafkalite.runtime.log import ERROR
