@@ -9,7 +9,9 @@ from kafkalite.cli.options import get_topic
 from kafkalite.cli.output import print_message
 from kafkalite.cli.record_format import RawRecord
 from kafkalite.errors import DeserializationError
-from kafkalite.formats.serde import recorded
+from kafkalite.formats.serde import MSGPACK, recorded
+from kafkalite.formats.serde.base import failed_read
+from kafkalite.formats.serde.plain import IntSerde
 from kafkalite.formats.tables.registered import Schemas
 
 _ASKS_FOR_BYTES: Final = {"key": r"%K|%k\{(hex|base64|int)", "value": r"%V|%v\{(hex|base64|int)"}
@@ -26,9 +28,25 @@ def readable(format_name: str, data: bytes | None) -> bytes | None:
     if data is None:
         return None
     try:
-        return recorded.to_text(format_name, data)
+        return _to_text(format_name, data)
     except DeserializationError:
         return data
+
+
+def _to_text(format_name: str, data: bytes) -> bytes:
+    """Return a stored key or value as text. Raises `DeserializationError`."""
+    if format_name == "int":
+        return b"%d" % IntSerde().deserialize(data)
+    if format_name != "msgpack":
+        return data
+
+    from kafkalite.formats.decoded import to_json  # noqa: PLC0415  (msgspec is slow to import)
+
+    value = MSGPACK.deserialize(data)
+    try:
+        return to_json(value)
+    except (TypeError, ValueError, RecursionError) as error:  # such as a map whose keys are arrays
+        raise failed_read(data, "JSON", error) from error
 
 
 class Decoder:
@@ -67,7 +85,7 @@ class Decoder:
             format_error = None
             if data is not None and self._formats[part] in recorded.BINARY_FORMATS:
                 try:
-                    decoded[part] = recorded.to_text(self._formats[part], data)
+                    decoded[part] = _to_text(self._formats[part], data)
                     continue
                 except DeserializationError as error:
                     format_error = error

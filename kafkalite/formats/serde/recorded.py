@@ -16,7 +16,7 @@ Raw bytes are never checked, and a setting can change, so a reader must expect r
 from typing import Any, Final, Literal, cast
 
 from kafkalite.errors import DeserializationError, SerializationError, TopicSettingsError
-from kafkalite.formats.serde.base import BatchSerde, brief, failed_read
+from kafkalite.formats.serde.base import BatchSerde, brief
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde, StrSerde, UuidSerde
 from kafkalite.formats.serde.spec import OptionalSerde, resolve
 from kafkalite.formats.serde.typed import JSON, MSGPACK, TypedSerde
@@ -88,22 +88,6 @@ def check_lookup(topic: str, recorded: str, searched: str) -> None:
             f"topic {topic!r} has key_format={recorded!r}, so a key in the format {searched!r} would not match its "
             "records: open the topic with the matching key= type, or without key= to pass the stored bytes"
         )
-
-
-def to_text(format_name: str, data: bytes) -> bytes:
-    """Return a stored key or value as text. Raises `DeserializationError`."""
-    if format_name == "int":
-        return b"%d" % IntSerde().deserialize(data)
-    if format_name != "msgpack":
-        return data
-
-    from kafkalite.formats.decoded import to_json
-
-    value = MSGPACK.deserialize(data)
-    try:
-        return to_json(value)
-    except (TypeError, ValueError, RecursionError) as error:  # such as a map whose keys are arrays
-        raise failed_read(data, "JSON", error) from error
 
 
 def from_text(topic: str, part: Part, format_name: str, text: bytes) -> bytes:
