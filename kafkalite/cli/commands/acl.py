@@ -14,7 +14,7 @@ from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
 from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.errors import UnsupportedError
 from kafkalite.model import PatternType, ResourceType
-from kafkalite.storage.access.acls import is_restricted
+from kafkalite.storage.access.acls import restriction
 
 Resource = tuple[ResourceType, str, PatternType]
 
@@ -209,7 +209,9 @@ def _is_restricted(opened: Store) -> bool | None:
         access = remote_access_of(opened)
     except UnsupportedError:
         return None
-    return is_restricted(engine_of(opened)) if access is None else access.policy().acls is not None
+    if access is None:
+        return engine_of(opened).read(restriction) is not None
+    return access.policy().acls is not None
 
 
 def _resources(

@@ -97,11 +97,6 @@ def restriction(snapshot: Snapshot) -> bytes | None:
     return index.get(snapshot.lmdb_transaction, index.CATALOG + msgpack.packb(RESTRICTED))
 
 
-def is_restricted(engine: Engine) -> bool:
-    """Return whether clients may do only what entries allow."""
-    return engine.read(restriction) is not None
-
-
 def _key(acl: Acl) -> tuple[str, bytes]:
     """Return the key of an entry's fact."""
     return "acl", hashlib.blake2b(msgpack.packb(acl), digest_size=16).digest()

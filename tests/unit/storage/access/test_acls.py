@@ -10,7 +10,7 @@ import kafkalite
 from kafkalite import Acl
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError
-from kafkalite.storage.access.acls import is_restricted
+from kafkalite.storage.access.acls import restriction
 from kafkalite.storage.catalog import CATALOG_LOG
 from tests.unit.storage.kit import flip, frames_of
 
@@ -29,7 +29,7 @@ def test_acls_outlive_the_index_and_are_in_backups(path: Path, open_store: Calla
     for place in (path, path.with_name("copy" + path.suffix)):
         store = open_store(place)
         assert store.admin.acls() == [long, READ]
-        assert is_restricted(engine_of(store))
+        assert engine_of(store).read(restriction) is not None
 
 
 def test_deleting_the_last_acl_keeps_the_store_restricted(
@@ -37,15 +37,15 @@ def test_deleting_the_last_acl_keeps_the_store_restricted(
 ) -> None:
     store = open_store(":memory:")
     store.admin.add_acls()
-    assert not is_restricted(engine_of(store))
+    assert engine_of(store).read(restriction) is None
     store.admin.add_acls(READ)
     store.admin.delete_acls(READ)
     assert store.admin.acls() == []
-    assert is_restricted(engine_of(store))
+    assert engine_of(store).read(restriction) is not None
     store.admin.add_acls(READ)
     store.admin.clear_acls()
     assert store.admin.acls() == []
-    assert not is_restricted(engine_of(store))
+    assert engine_of(store).read(restriction) is None
 
 
 def test_damage_to_the_first_acl_keeps_the_store_restricted(
@@ -59,7 +59,7 @@ def test_damage_to_the_first_acl_keeps_the_store_restricted(
     assert kafkalite.repair(path).lost
     store = open_store(path)
     assert store.admin.acls() == [READ]
-    assert is_restricted(engine_of(store))
+    assert engine_of(store).read(restriction) is not None
 
 
 @pytest.mark.parametrize(
