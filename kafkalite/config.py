@@ -64,8 +64,6 @@ class Setting(NamedTuple):
     """Whether `storage.append_rules` applies it. Appends skip those rules unless the topic sets one."""
     is_public: bool = False
     """Whether a server shows it without DESCRIBE_CONFIGS, because a client needs it to append, read or retry."""
-    is_mirrored: bool = False
-    """Whether a mirror copies it: it decides which records a topic keeps, and cannot refuse old records."""
     is_extension: bool = False
     """Whether Kafka lacks it. Apache Kafka supports only its default, which a server does not describe."""
 
@@ -236,27 +234,27 @@ _ROWS: Final = (
             "it, the cleaner moves the remaining batches out of the emptiest segments to free them. 0 disables this."),
     Setting("topic", "retention_ms", int, -1, (-1, INT64_MAX),
             "Records older than this are removed, a batch at a time; -1 keeps all (Kafka's default: seven days).",
-            broker_name="log.retention.ms", is_public=True, is_mirrored=True),
+            broker_name="log.retention.ms", is_public=True),
     Setting("topic", "retention_bytes", int, -1, (-INT64_MAX - 1, INT64_MAX),
             "How much of each partition is kept, including its key index. The oldest batches are removed as "
             "long as at least this many bytes remain; -1 keeps all.",
-            broker_name="log.retention.bytes", is_public=True, is_mirrored=True),
+            broker_name="log.retention.bytes", is_public=True),
     Setting("topic", "cleanup_policy", str, "delete", ("delete", "compact", "compact,delete", "delete,compact", ""),
             "How records are removed: by age and size (`delete`), when a newer record has the same key (`compact`), in "
             "both ways, or never (the empty string).",
-            broker_name="log.cleanup.policy", is_list=True, is_public=True, is_mirrored=True),
+            broker_name="log.cleanup.policy", is_list=True, is_public=True),
     Setting("topic", "min_cleanable_dirty_ratio", float, 0.5, (0.0, 1.0),
             "Fraction of a partition that must be uncompacted before it is compacted again.",
-            broker_name="log.cleaner.min.cleanable.ratio", is_mirrored=True),
+            broker_name="log.cleaner.min.cleanable.ratio"),
     Setting("topic", "min_compaction_lag_ms", int, 0, (0, INT64_MAX),
             "Minimum age of a record before compaction may remove it.",
-            broker_name="log.cleaner.min.compaction.lag.ms", is_mirrored=True),
+            broker_name="log.cleaner.min.compaction.lag.ms"),
     Setting("topic", "max_compaction_lag_ms", int, INT64_MAX, (1, INT64_MAX),
             "Age at which a record is compacted regardless of min_cleanable_dirty_ratio.",
-            broker_name="log.cleaner.max.compaction.lag.ms", is_mirrored=True),
+            broker_name="log.cleaner.max.compaction.lag.ms"),
     Setting("topic", "delete_retention_ms", int, 86_400_000, (0, INT64_MAX),
             "How long compaction keeps a tombstone: a record with a null value, which deletes its key.",
-            broker_name="log.cleaner.delete.retention.ms", is_mirrored=True),
+            broker_name="log.cleaner.delete.retention.ms"),
     Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX),
             "In Kafka, the age at which a topic starts a new segment. kafkalite's topics have no segments of their "
             "own, so the value is ignored, but setting it makes the cleaner check a compacted topic every 15 seconds."),
@@ -304,7 +302,7 @@ _ROWS: Final = (
             "Whether old records move to remote storage (KIP-405), which kafkalite does not have."),
     Setting("topic", "key_index", bool, False, (),
             "Whether to index the records of each key, for get(), read(key=), delete_key() and expected_key_offset=.",
-            is_public=True, is_mirrored=True, is_extension=True),
+            is_public=True, is_extension=True),
     Setting("topic", "key_format", str, "bytes", get_args(RecordedFormat),
             "The format of keys, which is taken from `key=` when the topic is created. The command line, SQL and the "
             "console use it to decode keys, and writing, looking up or deleting a key in another format is refused. "

@@ -38,6 +38,17 @@ from kafkalite.runtime.log import warn_visibly
 
 RawBatch = RecordBatch[bytes, bytes | None]
 
+MIRRORED_SETTINGS: Final = (
+    "retention_ms",
+    "retention_bytes",
+    "cleanup_policy",
+    "min_cleanable_dirty_ratio",
+    "min_compaction_lag_ms",
+    "max_compaction_lag_ms",
+    "delete_retention_ms",
+    "key_index",
+)
+"""The settings that a copy takes from its source. They decide which records it keeps, and cannot refuse old records."""
 RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
@@ -307,7 +318,7 @@ class MirroredTopic:
             setting = SETTINGS["topic"][name]
             is_raised_limit = name == "max_message_bytes" and value > setting.default
             is_unknown_to_kafka = self._has_cluster and name in TOPIC_EXTENSIONS
-            if is_raised_limit or (setting.is_mirrored and not is_unknown_to_kafka):
+            if is_raised_limit or (name in MIRRORED_SETTINGS and not is_unknown_to_kafka):
                 settings[name] = value
         return settings | {"message_timestamp_type": "CreateTime"}
 
