@@ -35,7 +35,7 @@ class Handle:
         """False if writable, True if the user chose `read_only`, or else a text that says why writing is refused."""
         self.is_closed = False
 
-        self.writer_settings = config.defaults("producer") | {"batch_size": backend.default_batch_size}
+        self.writer_settings = producer_defaults(backend)
         self.writer = backend.writer(self.writer_settings)
         """Commits appends, dead letters, and transactions without a producer."""
         can_append_in_c = accelerator.is_enabled and not backend.is_remote and not read_only
@@ -89,6 +89,11 @@ class Owner(Protocol):
     """A `Store`, as the objects that it creates see it. They refer to it, so that it is not collected before them."""
 
     _handle: Handle
+
+
+def producer_defaults(backend: Backend) -> dict[str, Any]:
+    """Return the default settings of a producer on this backend."""
+    return config.defaults("producer") | {"batch_size": backend.default_batch_size}
 
 
 def finish_callbacks(handles: Iterable[Handle]) -> None:

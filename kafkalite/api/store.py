@@ -20,7 +20,7 @@ from kafkalite import config as config_table
 from kafkalite.api import enclosing
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
-from kafkalite.api.handle import Handle, finish_callbacks
+from kafkalite.api.handle import Handle, finish_callbacks, producer_defaults
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
@@ -773,8 +773,7 @@ def _as_passed(name: str, value: Any) -> Any:
 
 def producer_settings(backend: Backend, settings: Mapping[str, Any], dotted: ConfigMapping | None) -> dict[str, Any]:
     """Validate a producer's settings, and add the defaults."""
-    defaults = config_table.defaults("producer") | {"batch_size": backend.default_batch_size}
-    all_settings = defaults | config_table.given("producer", settings, dotted)
+    all_settings = producer_defaults(backend) | config_table.given("producer", settings, dotted)
     transactional_id = all_settings["transactional_id"]
     if transactional_id is not None:
         from kafkalite.formats.codec.internal_records import check_transactional_id
