@@ -3,7 +3,10 @@
 A package here is a package or a module directly in `kafkalite/` or in `kafkalite/network/`. `LAYERS` lists them from
 the bottom up. A package imports only packages of lower layers, and none of their private names. Modules never import
 each other in a cycle.
-`kafkalite` itself only re-exports the public names, so it may import any package.
+`kafkalite` itself only re-exports the public names, so it may import any package that is not an add-on.
+
+There are three parts: the optional network layer is `network`, the add-ons are `ADD_ONS`, and the rest is the core.
+Neither the core nor the network layer imports an add-on, apart from `STORE_SQL`. No row of `EXCEPTIONS` can allow that.
 
 An import counts wherever it is, also in a function or under TYPE_CHECKING. The exception is `MUTUAL_TYPES`.
 
@@ -35,14 +38,19 @@ LAYERS: Final = (
     "api",
     "aio interceptors",
     "workers",
-    "network.server backup",
+    "network.server",
     "network.replication",
     "kafkalite",
-    "sql registry mirror tasks",
+    "sql registry mirror backup tasks",
     "console contrib metrics",
     "cli pytest_plugin pyinstaller",
     "__main__",
 )
+
+ADD_ONS: Final = " ".join(LAYERS[LAYERS.index(PACKAGE) + 1 :])
+"""All packages above `kafkalite` itself."""
+STORE_SQL: Final = ("api.store", "sql.query.run")
+"""`Store.sql` runs a query, and imports this when it does."""
 
 MUTUAL_TYPES: Final = ("api", "aio")
 """The public classes return each other, so in these packages an import for types may close a cycle."""
@@ -305,7 +313,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
 `open` stands for every call that touches files by path."""
 
 EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
-    ("api.store", "sql"): "`Store.sql` runs a query, and imports this when it does",
     ("api.store", "kafkalite"): "annotations name public classes, which `get_type_hints` then imports lazily",
     ("api.admin", "kafkalite"): "as `api.store`",
     ("api.producer", "kafkalite"): "as `api.store`",
@@ -381,9 +388,10 @@ class Rules:
     allowed: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     exceptions: Mapping[tuple[str, str], str] = field(default_factory=dict)
     without_storage: str = ""
+    add_ons: str = ""
 
 
-RULES: Final = Rules(LAYERS, APPLICATIONS, ALLOWED, EXCEPTIONS, WITHOUT_STORAGE)
+RULES: Final = Rules(LAYERS, APPLICATIONS, ALLOWED, EXCEPTIONS, WITHOUT_STORAGE, ADD_ONS)
 
 
 def violations(tree: Path, rules: Rules = RULES) -> list[str]:
@@ -485,6 +493,9 @@ class _Checker:
 
         if rest.startswith("_") and not rest.endswith("__"):
             return f"{rest} is private to {other}"
+        add_ons = self.rules.add_ons.split()
+        if other in add_ons and package not in add_ons:
+            return None if (module, name) == STORE_SQL else f"{package} may not import the add-on {other}"
         if self._is_excepted(module, target):
             return None
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.layers import ALLOWED, EXCEPTIONS, LAYERS, Rules, violations
+from tests.project.layers import ALLOWED, EXCEPTIONS, LAYERS, RULES, Rules, violations
 
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
 
@@ -135,6 +135,26 @@ def test_a_package_above_storage_can_be_kept_from_it(tmp_path: Path) -> None:
     tree = small_package(tmp_path, store="from kafkalite.storage import b", storage__b="")
     (violation,) = violations(tree, replace(SMALL, allowed={}, without_storage="store"))
     assert "may not import storage.b" in violation
+
+
+@pytest.mark.parametrize("module", ["api.store", "network.replication.host"])
+@pytest.mark.parametrize("add_on", ["tasks", "sql", "registry", "mirror", "backup", "console", "cli", "contrib"])
+def test_no_exception_lets_the_core_or_the_network_import_an_add_on(tmp_path: Path, module: str, add_on: str) -> None:
+    modules = {module.replace(".", "__"): f"import kafkalite.{add_on}", add_on: ""}
+    rules = replace(RULES, allowed={}, exceptions={(module, add_on): "argued"})
+
+    reported = violations(small_package(tmp_path, **modules), rules)
+
+    assert reported[0].endswith(f"may not import the add-on {add_on}")
+
+
+def test_only_the_store_may_import_what_runs_a_query(tmp_path: Path) -> None:
+    importing = "from kafkalite.sql.query import run"
+    tree = small_package(tmp_path, api__store=importing, api__topic=importing, sql__query="")
+
+    reported = violations(tree, replace(RULES, allowed={}, exceptions={}))
+
+    assert reported == ["api.topic:1: api may not import the add-on sql"]
 
 
 def test_every_cycle_is_found(tmp_path: Path) -> None:
