@@ -13,7 +13,7 @@ enum {
     MAX_PAYLOAD_BYTES = 16 * 1024,
     MAX_ITEM_OVERHEAD = 3, /* a MessagePack tag, and a length of two bytes */
     RECORD_ARGUMENTS = 7,
-    WRITE_ITEMS = 4, /* of atomic_append.Write */
+    WRITE_ITEMS = 4, /* of api.framework.Write */
     MAX_RECORDS = 2, /* Each has its Payload on the stack. */
 };
 
@@ -679,7 +679,7 @@ static PyObject *append_record(PyObject *Py_UNUSED(module), PyObject *const *arg
     return result;
 }
 
-/* Set the request's records from a tuple of atomic_append.Write. Declines none, and more than MAX_RECORDS. */
+/* Set the request's records from a tuple of api.framework.Write. Declines none, and more than MAX_RECORDS. */
 static bool unpack_writes(Commit *commit, PyObject *writes, Request *request)
 {
     request->count = PyTuple_Size(writes);

@@ -32,7 +32,6 @@ from kafkalite.api import topic as sync_topic
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
-from kafkalite.api.writing.atomic_append import Write, commit_of
 from kafkalite.backend.protocols import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
@@ -660,14 +659,6 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             self._closing = self._context.threads.start(self._sync.close)
             self._context.threads.close()
         await outcome(self._closing)
-
-
-async def append_atomically_async(store: Store, writes: Sequence[Write], min_free: float) -> None:
-    """Like `append_atomically`, with one flush for the commits of all tasks. A cancellation does not stop it."""
-    commit = commit_of(store._sync, writes, min_free)
-    assert store._shared_commits is not None
-    payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
-    await store._shared_commits.submit(commit, payload_bytes)
 
 
 def _commit_all(writer: Writer, operations: Sequence[Commit]) -> list[BaseException | None]:

@@ -819,8 +819,3 @@ def check_writable(store: Store) -> None:
 def close_with(store: Store, resource: lifecycle.Closable) -> None:
     """Call `resource.close()` when the store is closed. The store keeps only a weak reference."""
     store._handle.children.add(resource)
-
-
-def refuse_inside_transaction(store: Store, call: str, advice: str = enclosing.AFTER_THE_TRANSACTION) -> None:
-    """Raise `TransactionStateError` if a call that writes to the store would bypass the enclosing transaction."""
-    enclosing.refuse_write(store._backend, call, advice)

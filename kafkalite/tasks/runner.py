@@ -30,8 +30,8 @@ from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
 from kafkalite.api import interception
+from kafkalite.api.framework import refuse_inside_transaction
 from kafkalite.api.interception import AttemptInfo, Interception
-from kafkalite.api.store import refuse_inside_transaction
 from kafkalite.api.writing.unstored_sends import temporary_barrier
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

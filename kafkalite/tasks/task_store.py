@@ -30,9 +30,8 @@ from msgspec.structs import replace
 
 import kafkalite
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction
-from kafkalite.api.store import refuse_inside_transaction
+from kafkalite.api.framework import Write, append_atomically, refuse_inside_transaction
 from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
-from kafkalite.api.writing.atomic_append import Write, append_atomically
 from kafkalite.errors import ConfigError, NotScheduledError, StoreFullError
 from kafkalite.runtime.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
@@ -256,7 +255,7 @@ class TaskStore:
 
     async def try_add_async(self, state: TaskState) -> TaskId | None:
         """Store a new task with one flush for all that are waiting. Return None if `add` must do that in a thread."""
-        from kafkalite.aio.store import append_atomically_async  # noqa: PLC0415  (a blocking program needs no asyncio)
+        from kafkalite.aio.framework import append_atomically_async  # noqa: PLC0415  (it imports asyncio)
 
         refuse_inside_transaction(self.store, "aenqueue()", ENQUEUE_ADVICE)
         if self._is_plain(state):

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import kafkalite
-from kafkalite.api.watch import Watch
+from kafkalite.api.framework import Watch
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
@@ -58,7 +58,7 @@ class Waiters:
 
     async def wait_async(self, store: "kafkalite.aio.Store", task: Unfinished, seconds: float) -> None:
         """Implement `TaskStore.wait_async`."""
-        from kafkalite.aio.watch import wait_until  # noqa: PLC0415  (a blocking program needs no asyncio)
+        from kafkalite.aio.framework import wait_until  # noqa: PLC0415  (a blocking program needs no asyncio)
 
         states = kafkalite.aio.Topic(store, self._topics.states)
         key = key_of(task.state.id)

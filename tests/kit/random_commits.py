@@ -16,8 +16,8 @@ import pytest
 
 import kafkalite
 from kafkalite import accelerator
+from kafkalite.api.framework import append_atomically
 from kafkalite.api.store import engine_of
-from kafkalite.api.writing.atomic_append import append_atomically
 from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.checksum import hash64, hash_parts

@@ -13,8 +13,8 @@ import pytest
 
 import kafkalite
 from kafkalite import accelerator
+from kafkalite.api.framework import append_atomically
 from kafkalite.api.store import engine_of
-from kafkalite.api.writing.atomic_append import append_atomically
 from kafkalite.backend.operation import Append, Priority
 from kafkalite.errors import InterruptedCallError, KafkaliteError, OffsetConflictError, StoreFailedError
 from kafkalite.storage.cleaner.log_start import remove_before

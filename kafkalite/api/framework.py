@@ -1,14 +1,22 @@
-"""Appends a few serialized records to topics of a local store in one commit, through the short path of `Topic.append`.
+"""The internal interface to transactions, for a framework that keeps its state in topics. It can change without notice.
 
-This has the outcomes of a `Transaction`, but no reads, delays, deliveries or interceptors.
+Such a framework writes in one of three ways:
+
+- In its caller's transaction, whose commit it does not control. It can `join` that as a `Participant`.
+- In a `new_transaction` of its own. It calls `refuse_inside_transaction` first, if its caller would expect an abort to
+  undo that write.
+- On a local store, with `append_atomically`, which takes the short path of `Topic.append`. That has the outcomes of a
+  transaction, but no reads, delays, deliveries or interceptors.
+
+A `Watch` waits for such commits. `aio.framework` has the calls for asyncio, and `workers.framework` those for pools.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, cast
 
 from kafkalite.api import enclosing
 from kafkalite.api.handle import DEFAULT_TIMEOUT
-from kafkalite.api.store import Store
+from kafkalite.api.store import Store, engine_of
 from kafkalite.api.topic import Topic
 from kafkalite.api.writing import write_order
 from kafkalite.api.writing.unstored_sends import unstored_sends
@@ -17,9 +25,15 @@ from kafkalite.backend.protocols import Commit
 from kafkalite.local.writer import LocalWriter
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
+from kafkalite.system.wakeup import Interest
 
 Write = tuple[Topic[bytes, Any], bytes, bytes | None, int | None]
 """A record for partition 0: its topic, key, value and `expected_key_offset`. `accelerator/record.c` unpacks this."""
+
+
+def refuse_inside_transaction(store: Store, call: str, advice: str = enclosing.AFTER_THE_TRANSACTION) -> None:
+    """Raise `TransactionStateError` if a call that writes to the store would bypass the enclosing transaction."""
+    enclosing.refuse_write(store._backend, call, advice)
 
 
 @lifecycle.call
@@ -60,3 +74,24 @@ def commit_of(store: Store, writes: Sequence[Write], min_free: float) -> Commit:
     commit.expectations = expectations
     commit.min_free = min_free
     return commit
+
+
+class Watch:
+    """Waits for appends to the partitions that some topics of a local store have now, without reading their records.
+
+    Reuse it, because it keeps its wake-up pipe between waits.
+    """
+
+    def __init__(self, store: Store, topics: Iterable[Topic[Any, Any]]) -> None:
+        self._engine = engine_of(store)
+        self.interest = Interest(log_id for topic in topics for log_id in topic._state.log_ids)
+
+    def position(self) -> int:
+        """Return a number that changes whenever a commit to the store becomes visible."""
+        return self._engine.positions().published
+
+    @lifecycle.resumable
+    def wait_until(self, is_ready: Callable[[], bool], deadline: Deadline) -> None:
+        """Sleep until the deadline, or until `is_ready()`, which is called after each append, and once a second."""
+        self._engine.check_open()
+        self._engine.wakeup.wait(self.interest, is_ready, deadline)

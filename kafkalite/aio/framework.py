@@ -1,9 +1,9 @@
-"""`api.watch` for asyncio."""
+"""`api.framework` for asyncio."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from kafkalite.aio.store import Store
-from kafkalite.api.watch import Watch
+from kafkalite.api.framework import Watch, Write, commit_of
 from kafkalite.system.clock import Deadline
 
 
@@ -20,3 +20,11 @@ async def wait_until(store: Store, watch: Watch, is_ready: Callable[[], Awaitabl
         if await is_ready():
             return
         await context.wait_until(watch.interest, has_new_commit, deadline)
+
+
+async def append_atomically_async(store: Store, writes: Sequence[Write], min_free: float) -> None:
+    """Like `append_atomically`, with one flush for the commits of all tasks. A cancellation does not stop it."""
+    commit = commit_of(store._sync, writes, min_free)
+    assert store._shared_commits is not None
+    payload_bytes = sum(len(append.batch.payload) for append in commit.appends)
+    await store._shared_commits.submit(commit, payload_bytes)
