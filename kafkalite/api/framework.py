@@ -11,13 +11,16 @@ Such a framework writes in one of three ways:
 A `Watch` waits for such commits. `aio.framework` has the calls for asyncio, and `workers.framework` those for pools.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar, cast
 
 from kafkalite.api import enclosing
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.store import Store, engine_of
 from kafkalite.api.topic import Topic
+from kafkalite.api.transaction import Participant, Transaction, begin_without_block
 from kafkalite.api.writing import write_order
 from kafkalite.api.writing.unstored_sends import unstored_sends
 from kafkalite.backend.operation import Append, Expectation
@@ -27,8 +30,58 @@ from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Interest
 
+__all__ = [
+    "Participant",
+    "Watch",
+    "Write",
+    "append_atomically",
+    "begin_without_block",
+    "join",
+    "may_be_enclosed",
+    "new_transaction",
+    "refuse_inside_transaction",
+]
+
+P = TypeVar("P", bound=Participant)
+
 Write = tuple[Topic[bytes, Any], bytes, bytes | None, int | None]
 """A record for partition 0: its topic, key, value and `expected_key_offset`. `accelerator/record.c` unpacks this."""
+
+
+@contextmanager
+def join(transaction: Transaction, participant: P) -> Iterator[P]:
+    """Give an open transaction a participant, unless it has one, and yield the one that it has.
+
+    No other thread can commit during the block, so the commit sees what the block tells the participant.
+    """
+    transaction._batches.refuse_forked()
+    with transaction._lock:
+        transaction._check_open()
+        if transaction._participant is None:
+            transaction._participant = participant
+        assert isinstance(transaction._participant, type(participant))
+        yield transaction._participant
+
+
+@lifecycle.call
+def new_transaction(
+    store: Store, participant: Participant | None = None, *, max_block_ms: int | None = None, uses_reserve: bool = False
+) -> Transaction:
+    """Like `Store.transaction`, optionally with a lower `max_block_ms` than the store's.
+
+    With `uses_reserve`, it may use as much of a full store's reserve as a dead letter. A server ignores that.
+    """
+    handle = store._handle
+    handle.check_writable()
+    settings = handle.writer_settings
+    if max_block_ms is not None and max_block_ms < settings["max_block_ms"]:
+        settings = {**settings, "max_block_ms": max_block_ms}
+
+    transaction = Transaction(
+        handle, handle.writer, store._own_topic, settings, participant=participant, uses_reserve=uses_reserve
+    )
+    handle.children.add(transaction)
+    return transaction
 
 
 def refuse_inside_transaction(store: Store, call: str, advice: str = enclosing.AFTER_THE_TRANSACTION) -> None:
@@ -43,7 +96,7 @@ def append_atomically(store: Store, writes: tuple[Write, ...], min_free: float =
     After an error, they may be stored only if that is `OutcomeUnknownError`.
     """
     handle = store._handle
-    if enclosing.may_be_enclosed():
+    if may_be_enclosed():
         enclosing.refuse_write(handle.backend, "this write")
 
     if handle.engine is not None and not handle.is_closed and not unstored_sends.by_topic:

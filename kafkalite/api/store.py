@@ -802,15 +802,6 @@ def remote_access_of(store: Store) -> RemoteAccess | None:
     return store._backend.admin.remote_access()
 
 
-def supports_key_index(store: Store) -> bool:
-    """Return whether the store's topics can have a key index, which those of Apache Kafka cannot. Does not block."""
-    try:
-        store._backend.topics.validate({"key_index": True})
-    except UnsupportedError:
-        return False
-    return True
-
-
 def check_writable(store: Store) -> None:
     """Raise `ClosedError` if the store is closed, or `StorePermissionError` if it is read-only."""
     store._handle.check_writable()

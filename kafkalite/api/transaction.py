@@ -70,7 +70,6 @@ from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.formats.records.limits import record_size
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.runtime.habits import AnswersHabits
-from kafkalite.runtime.noop import never
 from kafkalite.runtime.scalars import plain
 from kafkalite.storage.journal.frame import MAX_OVERHEAD
 from kafkalite.system import clock, lifecycle
@@ -86,9 +85,6 @@ HEADER_OVERHEAD: Final = 16
 
 MAX_SHARED_BYTES: Final = 64 * 1024
 """An event loop encodes a transaction up to this size itself, which takes about as long as handing it to a thread."""
-
-MAX_UNEXPLAINED_CONFLICTS: Final = 3
-"""A conflict may seem not to be due to the late writes, because a key that they found absent is absent again."""
 
 _NO_COMMIT: Final = Commit()
 """Stands for the commit of a transaction that has failed before it was built. It is only read."""
@@ -118,6 +114,22 @@ class OffsetOwner(Protocol):
     def _begin_transaction(self) -> None: ...
     def _transaction_offsets(self) -> MemberOffsets | None: ...
     def _end_transaction(self, offsets: Mapping[Any, int], *, is_committed: bool) -> None: ...
+
+
+class Participant(Protocol):
+    """Takes part in the commit of a transaction that other code ends. See `framework.join`."""
+
+    def has_writes(self) -> bool:
+        """Return whether the commit must call `write`. This must not block."""
+
+    def write(self, part: "Transaction") -> None:
+        """Read and send, before each try of the commit. The new transaction `part` is stored with that try.
+
+        It does not see the records of the main transaction, and its deliveries never complete.
+        """
+
+    def recover(self, refusal: StoreFullError | OffsetConflictError) -> bool:
+        """Return whether to try again, after a try that has stored nothing."""
 
 
 class _Batches:
@@ -333,6 +345,9 @@ class Transaction(metaclass=AnswersHabits):
         group: OffsetOwner | None = None,
         on_begin: "Callable[[Transaction], object]" = lambda _: None,
         on_end: Callable[[], object] = lambda: None,
+        *,
+        participant: Participant | None = None,
+        uses_reserve: bool = False,
     ) -> None:
         """`on_begin` and `on_end` notify the producer when the transaction begins and ends."""
         if group is not None and not hasattr(group, "_begin_transaction"):
@@ -363,11 +378,8 @@ class Transaction(metaclass=AnswersHabits):
         self._expectations: list[Expectation] = []
         self._cancellations: list[Cancellation] = []
         self._min_free = 0.0
-        self._late_writes: list[Callable[[Transaction], object]] = []
-        """See `write_at_commit`."""
-        self._make_room: Callable[[], bool] = never
-        """See `on_store_full`."""
-        self._uses_reserve = False
+        self._uses_reserve = uses_reserve
+        self._participant = participant
         self._views: dict[TopicState, TopicView] = {}
         """The topics in which a key was looked up."""
         self._max_bytes = MIB
@@ -1027,7 +1039,7 @@ class Transaction(metaclass=AnswersHabits):
             self._check_open()
             check_timeout(timeout)
             seconds = self._max_block if timeout is None else timeout
-            # Making room in a full store needs transactions of its own.
+            # A participant may need transactions of its own to recover.
             with enclosing.suspended():
                 self._commit(seconds, may_try_again=True)
 
@@ -1091,22 +1103,18 @@ class Transaction(metaclass=AnswersHabits):
 
         try:
             member_offsets = self._await_offsets(deadline)
-            unexplained_conflicts = 0
+            participant = self._participant
             while True:
                 commit = self._new_commit(member_offsets)
-                late_part = self._add_late_writes(commit, deadline)
+                if participant is not None and participant.has_writes():
+                    self._add_part(participant, commit, deadline)
                 try:
                     self._store(commit, deadline, seconds)
                     break
-                except StoreFullError:
-                    if deadline.passed() or not self._make_room():
+                except (StoreFullError, OffsetConflictError) as refusal:
+                    if participant is None or deadline.passed():
                         raise
-                except OffsetConflictError:
-                    if late_part is None or deadline.passed():
-                        raise
-                    if not calls.within(deadline, late_part._is_any_view_outdated):
-                        unexplained_conflicts += 1
-                    if unexplained_conflicts == MAX_UNEXPLAINED_CONFLICTS:
+                    if not calls.within(deadline, participant.recover, refusal):
                         raise
         except BaseException as failure:
             self._handle_failed_commit(commit, failure, may_try_again)
@@ -1123,7 +1131,9 @@ class Transaction(metaclass=AnswersHabits):
             is_open = self._phase is TransactionPhase.OPEN and not self._failure_reason
             if not is_open or self._batches.forks != lifecycle.forks or self._store_handle.read_only:
                 return None
-            if self._group_offsets or self._late_writes or self._uses_reserve:
+            if self._group_offsets or self._uses_reserve:
+                return None
+            if self._participant is not None and self._participant.has_writes():
                 return None
             if not self._batches.all or self._batches.bytes > MAX_SHARED_BYTES:
                 return None
@@ -1142,7 +1152,7 @@ class Transaction(metaclass=AnswersHabits):
                 self._finish(TransactionPhase.COMMITTED, commit, None)
                 return True
             if isinstance(failure, StoreFullError):
-                # This transaction may fit by itself, or after it has made room.
+                # This transaction may fit by itself, or after its participant has made room.
                 self._phase = TransactionPhase.OPEN
                 return False
 
@@ -1174,24 +1184,19 @@ class Transaction(metaclass=AnswersHabits):
             commit.expectations = [*commit.expectations, *view.expectations()]
         return commit
 
-    def _add_late_writes(self, commit: Commit, deadline: Deadline) -> "Transaction | None":
-        """Run the functions of `write_at_commit` in a transaction that only collects their part of a commit."""
-        if not self._late_writes:
-            return None
+    def _add_part(self, participant: Participant, commit: Commit, deadline: Deadline) -> None:
+        """Add a participant's reads and writes to a commit, through a transaction that only collects them."""
+        part = Transaction(self._store_handle, self._writer, self._open_topic, self._settings)
+        part._phase = TransactionPhase.OPEN
+        part._max_bytes = self._max_bytes
+        part._batches.bytes = self._batches.bytes
+        calls.within(deadline, participant.write, part)
 
-        late_part = Transaction(self._store_handle, self._writer, self._open_topic, self._settings)
-        late_part._phase = TransactionPhase.OPEN
-        late_part._max_bytes = self._max_bytes
-        late_part._batches.bytes = self._batches.bytes
-        for write in self._late_writes:
-            calls.within(deadline, write, late_part)
-
-        late_commit = late_part._new_commit(None)
-        commit.appends = [*commit.appends, *late_commit.appends]
-        commit.expectations = [*commit.expectations, *late_commit.expectations]
-        commit.cancellations = [*commit.cancellations, *late_commit.cancellations]
-        commit.min_free = max(commit.min_free, late_commit.min_free)
-        return late_part
+        part_commit = part._new_commit(None)
+        commit.appends = [*commit.appends, *part_commit.appends]
+        commit.expectations = [*commit.expectations, *part_commit.expectations]
+        commit.cancellations = [*commit.cancellations, *part_commit.cancellations]
+        commit.min_free = max(commit.min_free, part_commit.min_free)
 
     def _store(self, commit: Commit, deadline: Deadline, seconds: float) -> None:
         """Pass a commit to the writer, unless it has nothing to write or to check."""
@@ -1253,30 +1258,3 @@ def begin_without_block(transaction: Transaction) -> Transaction:
     """Open a transaction that encloses no code, and return it. The caller must commit or close it."""
     transaction._begin()
     return transaction
-
-
-def write_at_commit(transaction: Transaction, write: Callable[[Transaction], object]) -> None:
-    """Have a function read and send when a transaction commits, as part of that commit.
-
-    If a key that it has read changes first, only the function runs again, and the transaction does not fail. Such
-    functions see each other's records, but not those of the transaction. Their deliveries never complete.
-    """
-    transaction._batches.refuse_forked()
-    with transaction._lock:
-        transaction._check_open()
-        transaction._late_writes.append(write)
-
-
-def on_store_full(transaction: Transaction, make_room: Callable[[], bool]) -> None:
-    """Have a commit that finds the store full call a function, and try again as long as that returns true."""
-    transaction._make_room = make_room
-
-
-def use_reserve(transaction: Transaction) -> None:
-    """Let a commit use as much of a full store's reserve as a dead letter may. A server ignores this."""
-    transaction._uses_reserve = True
-
-
-def limit_blocking(transaction: Transaction, seconds: float) -> None:
-    """Lower `max_block_ms` for one transaction."""
-    transaction._max_block = min(transaction._max_block, seconds)

@@ -22,6 +22,7 @@ Names and statuses are those of `django.tasks`. From the bottom up:
     display       describes a task for people          monitor       cancels running tasks, and finds new `queues`
     connection    opens the store on first use         pool          worker processes; see also `burst`, `reloading`
     waiting       sleeps until a task is finished
+    participant   what tasks do during a commit
 
 The API is on top of both. `kafkalite.contrib.django` is another one.
 

@@ -5,7 +5,7 @@ from typing import Final
 from weakref import WeakSet
 
 from kafkalite import KafkaliteError, Transaction
-from kafkalite.api.transaction import begin_without_block
+from kafkalite.api.framework import begin_without_block
 from kafkalite.errors import TransactionStateError
 from kafkalite.tasks.state import TaskState
 from kafkalite.tasks.task_store import TaskStore

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from kafkalite import KafkaliteError, Record, ScheduledRecord, Transaction
-from kafkalite.api.transaction import use_reserve
+from kafkalite.api.framework import new_transaction
 from kafkalite.errors import NotScheduledError, StorePermissionError
 from kafkalite.runtime.noop import never
 from kafkalite.tasks.logs import logger, rarely
@@ -114,9 +114,7 @@ def reschedule_arguments(topics: TaskTopics, should_stop: Callable[[], bool] = n
 
 def _reserve_transaction(topics: TaskTopics) -> Transaction:
     """Return a transaction that works in a full store, for which a shorter retention is the cure."""
-    tx = topics.store.transaction()
-    use_reserve(tx)
-    return tx
+    return new_transaction(topics.store, uses_reserve=True)
 
 
 def _finished_ms(deletion: ScheduledRecord[bytes, Any]) -> int:

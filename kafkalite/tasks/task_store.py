@@ -30,13 +30,13 @@ from msgspec.structs import replace
 
 import kafkalite
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction
-from kafkalite.api.framework import Write, append_atomically, refuse_inside_transaction
-from kafkalite.api.transaction import limit_blocking, on_store_full, use_reserve, write_at_commit
+from kafkalite.api.framework import Write, append_atomically, join, new_transaction, refuse_inside_transaction
 from kafkalite.errors import ConfigError, NotScheduledError, StoreFullError
 from kafkalite.runtime.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
 from kafkalite.tasks import counting, retention, unique_keys
+from kafkalite.tasks.participant import TaskParticipant
 from kafkalite.tasks.running import Slots
 from kafkalite.tasks.state import NULL, Status, TaskState, canceled, decode, encode, now, seconds_until_due
 from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
@@ -48,7 +48,7 @@ MAX_INLINE_BYTES: Final = 512
 """Smaller arguments are part of the state: a record of their own, its lookup and its deletion would cost more."""
 FREE_SPACE: Final = 0.5
 """The fraction of a bounded store that enqueuing leaves free, so that the backlog can drain."""
-BRIEF_SECONDS: Final = 8.0
+BRIEF_MS: Final = 8000
 RESPONSE_SECONDS: Final = 1.0
 ENQUEUE_ADVICE: Final = "add the task to the transaction with task.using(transaction=tx)"
 INTERRUPTIONS: Final = ("interruptions",)
@@ -200,17 +200,14 @@ class TaskStore:
 
     # Transactions
 
-    def transaction(self) -> Transaction:
+    def transaction(self, *, max_block_ms: int | None = None, uses_reserve: bool = False) -> Transaction:
         """Return a transaction for which old results make room in a full store."""
-        tx = self.store.transaction()
-        on_store_full(tx, partial(retention.make_room, self.topics))
-        return tx
+        participant = TaskParticipant(partial(retention.make_room, self.topics))
+        return new_transaction(self.store, participant, max_block_ms=max_block_ms, uses_reserve=uses_reserve)
 
-    def brief_transaction(self) -> Transaction:
+    def brief_transaction(self, *, uses_reserve: bool = False) -> Transaction:
         """Return a `transaction` for a background thread. In an outage, closing the store waits for its commit."""
-        tx = self.transaction()
-        limit_blocking(tx, BRIEF_SECONDS)
-        return tx
+        return self.transaction(max_block_ms=BRIEF_MS, uses_reserve=uses_reserve)
 
     def atomically(self, change: Callable[[Transaction], T]) -> T:
         """Make a change in a transaction of its own, again if a key that it has read has changed."""
@@ -241,16 +238,17 @@ class TaskStore:
             with self.store.transaction() as own_tx:
                 return self.add(state, own_tx, is_exempt=is_exempt, can_run=can_run)
 
-        if not is_exempt:
-            tx.require_free_space(self.free_space)
-            on_store_full(tx, partial(retention.make_room, self.topics, new_task=state))
-
         task_id = TaskId(state.id)
+        with join(tx, TaskParticipant()) as participant:
+            if not is_exempt:
+                tx.require_free_space(self.free_space)
+                participant.make_room = partial(retention.make_room, self.topics, new_task=state)
+            if state.unique is not None:
+                # Others use the same key all the time. A conflict on it must not make the caller repeat its own work.
+                participant.late_writes.append(partial(self._add_unique, state, task_id, can_run))
+
         if state.unique is None:
             self._enqueue(tx, None, state)
-        else:
-            # Others use the same key all the time. A conflict on it must not make the caller repeat its own work.
-            write_at_commit(tx, partial(self._add_unique, state, task_id, can_run))
         return task_id
 
     async def try_add_async(self, state: TaskState) -> TaskId | None:
@@ -320,12 +318,10 @@ class TaskStore:
                 self.clean_up_after(state)
                 return Unfinished(state, state_offset)
 
-        with self.transaction() as tx:
+        with self.transaction(uses_reserve=state.is_canceled) as tx:
             if state.status == "RUNNING" and task.state.status == "READY":
                 unique_keys.acquire(self.topics, tx, state)
                 tx.send(self.topics.running, key_of(state.id), key=self._slots.reserve(state.id), partition=0)
-            if state.is_canceled:
-                use_reserve(tx)
             if interrupts_worker:
                 self.topics.set_entry(tx, INTERRUPTIONS, secrets.token_hex(8))
             stored_state, delivery = self.save_in(tx, task, state)

@@ -23,8 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from kafkalite import Record, Store, Topic, Transaction
-from kafkalite.api.enclosing import may_be_enclosed
-from kafkalite.api.store import supports_key_index
+from kafkalite.api.framework import may_be_enclosed
 from kafkalite.api.topic import without_interceptors
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
 from kafkalite.runtime import interrupts
@@ -61,12 +60,6 @@ class TaskTopics:
     """Opens the topics, and reads their records. Without `result_ttl`, the retention of the existing topics applies."""
 
     def __init__(self, store: Store, prefix: str, result_ttl: timedelta | None) -> None:
-        if not supports_key_index(store):
-            raise UnsupportedError(
-                f"background tasks need key lookups and delayed delivery, which the Kafka cluster at {store.location} "
-                "lacks: keep the tasks in a file or on a kafkalite server, or use a consumer group's worker pool"
-            )
-
         self.store = store
         self.prefix = prefix
         self._queues: dict[tuple[str, str], Topic[bytes, Any]] = {}
@@ -100,6 +93,12 @@ class TaskTopics:
             topic = self.store.topic(f"{self.prefix}.{name}", **settings)
         except TopicSettingsError:  # An operator may have changed them.
             topic = self.store.topic(f"{self.prefix}.{name}", create=False)
+        except UnsupportedError as error:
+            raise UnsupportedError(
+                "background tasks need key lookups and delayed delivery, which the Kafka cluster at "
+                f"{self.store.location} lacks: keep the tasks in a file or on a kafkalite server, or use a consumer "
+                "group's worker pool"
+            ) from error
         # Interceptors see a task once, in `new_state`, and not each of its records.
         return without_interceptors(topic)
 

@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from kafkalite import KafkaliteError, ShareRecord
-from kafkalite.api.transaction import use_reserve
 from kafkalite.system import processes
 from kafkalite.tasks.state import TaskState
 from kafkalite.tasks.task_store import TaskStore
@@ -94,8 +93,8 @@ def mark_timed_out(tasks: TaskStore, ids: WorkerIds, name: str, pid: int, stack:
 
 def excuse(tasks: TaskStore, ids: WorkerIds, _names: list[str], pid: int) -> None:
     """Record that the tasks of a worker are not at fault if it is killed."""
-    with suppress(KafkaliteError), tasks.brief_transaction() as tx:
-        use_reserve(tx)  # A full store may be why the pool is being stopped.
+    # A full store may be why the pool is being stopped.
+    with suppress(KafkaliteError), tasks.brief_transaction(uses_reserve=True) as tx:
         tasks.topics.set_entry(tx, ("killed", ids.of(pid)), value=True, ttl=NOTE_TTL)
 
 

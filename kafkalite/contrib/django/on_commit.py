@@ -12,8 +12,7 @@ from typing import Any, Final
 
 from django import db
 
-from kafkalite.api.enclosing import may_be_enclosed
-from kafkalite.api.framework import refuse_inside_transaction
+from kafkalite.api.framework import may_be_enclosed, refuse_inside_transaction
 from kafkalite.contrib.django import compat
 from kafkalite.contrib.django.stores import SharedStore
 from kafkalite.tasks import TaskState

@@ -1,6 +1,6 @@
-"""`write_at_commit` and `on_store_full`, on which unique tasks and the eviction of results are built."""
+"""The participant of a transaction, on which unique tasks and the eviction of results are built."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 from unittest.mock import Mock
 
@@ -8,8 +8,9 @@ import pytest
 
 import kafkalite
 from kafkalite import OffsetConflictError, Store, StoreFullError, Topic, Transaction
-from kafkalite.api.transaction import on_store_full, write_at_commit
+from kafkalite.api.framework import join
 from kafkalite.errors import TransactionStateError
+from kafkalite.tasks.participant import TaskParticipant
 from tests.unit.contract.kit import only
 
 pytestmark = [only("file", "served", "replicated"), pytest.mark.real_time]
@@ -24,6 +25,16 @@ def store(target: str) -> Iterator[Store]:
 @pytest.fixture
 def totals(store: Store) -> Topic[str, int]:
     return store.topic("totals", key=str, value=int, key_index=True)
+
+
+def write_at_commit(tx: Transaction, write: Callable[[Transaction], object]) -> None:
+    with join(tx, TaskParticipant()) as participant:
+        participant.late_writes.append(write)
+
+
+def on_store_full(tx: Transaction, make_room: Callable[[], bool]) -> None:
+    with join(tx, TaskParticipant()) as participant:
+        participant.make_room = make_room
 
 
 def increment(tx: Transaction, totals: Topic[str, int]) -> None:
