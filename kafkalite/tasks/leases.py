@@ -27,7 +27,7 @@ from kafkalite.tasks.state import now
 from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import Unfinished
 from kafkalite.tasks.worker_notes import WorkerIds, task_id_in
-from kafkalite.workers.control import PoolControl, RunningJob
+from kafkalite.workers.framework import PoolControl, RunningJob
 
 RENEW_SECONDS: Final = 1.0
 LEASE_SECONDS: Final = 12.0

@@ -23,8 +23,8 @@ from kafkalite.tasks.logs import logger, rarely
 from kafkalite.tasks.queues import Subscription
 from kafkalite.tasks.state import canceled
 from kafkalite.tasks.task_store import INTERRUPTIONS, TaskStore
-from kafkalite.tasks.worker_notes import WorkerIds, excuse, running_task
-from kafkalite.workers.control import PoolControl, RunningJob
+from kafkalite.tasks.worker_notes import WorkerIds, excuse, job_name, mark_timed_out, running_task
+from kafkalite.workers.framework import FrameworkRules, PoolControl, RunningJob
 
 TICK_SECONDS: Final = 0.25
 QUEUES_SECONDS: Final = 2.0
@@ -36,9 +36,9 @@ STOP_SECONDS: Final = 1.0
 
 
 class Monitor:
-    """The duties of one pool. `names` are for `TaskStore.apply_settings`."""
+    """The duties of one pool, and its `Framework`. `names` are for `TaskStore.apply_settings`."""
 
-    def __init__(self, tasks: TaskStore, subscription: Subscription, names: Sequence[str]) -> None:
+    def __init__(self, tasks: TaskStore, subscription: Subscription, names: Sequence[str], max_crashes: int) -> None:
         self._tasks = tasks
         self._subscription = subscription
         self._names = names
@@ -54,6 +54,15 @@ class Monitor:
 
         self.ids = WorkerIds.create()
         self.control = PoolControl(self._lost_jobs.append)
+        self.rules = FrameworkRules(job_name, max_crashes)
+
+    def record_timeout(self, name: str, pid: int, stack: str) -> None:
+        """Implement `Framework.record_timeout`."""
+        mark_timed_out(self._tasks, self.ids, name, pid, stack)
+
+    def excuse(self, pid: int) -> None:
+        """Implement `Framework.excuse`."""
+        excuse(self._tasks, self.ids, pid)
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -144,7 +153,7 @@ class Monitor:
             # The worker was suspended, for example. Another copy may be running, so there is no grace period.
             if self.control.kill(job):
                 logger.warning("killed the worker of %s, because another worker has taken the task", job.call.name)
-                excuse(self._tasks, self.ids, [job.call.name], job.pid)
+                self.excuse(job.pid)
         elif task.state.is_canceled:
             self.control.cancel(job)
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
-from kafkalite import ShareRecord, workers
+from kafkalite import ShareRecord
 from kafkalite.system import init_process
 from kafkalite.tasks import cron, worker_notes
 from kafkalite.tasks.burst import Burst
@@ -14,6 +14,7 @@ from kafkalite.tasks.reloading import supervise
 from kafkalite.tasks.state import TaskState
 from kafkalite.tasks.stopping import Stopper
 from kafkalite.tasks.task_store import TaskStore
+from kafkalite.workers.framework import run_pool
 
 Handler = Callable[[ShareRecord[Any, Any]], object]
 
@@ -26,6 +27,7 @@ def run(
     *,
     finds_queues: bool,
     names: Sequence[str],
+    max_crashes: int,
     schedules: Sequence[cron.Schedule] = (),
     burst: bool = False,
     reload: bool = False,
@@ -44,24 +46,19 @@ def run(
     tasks.apply_settings(names)
     subscription = Subscription(tasks.topics, queues, finds_queues=finds_queues)
     group = subscription.group()
-    monitor = Monitor(tasks, subscription, names)
+    monitor = Monitor(tasks, subscription, names, max_crashes)
     end = Burst(tasks, subscription)
     scheduler = cron.running(tasks, schedules, once=burst, queues=None if finds_queues else queues)
 
     with scheduler, stopper.watching(group):
         with monitor.running():
-            workers.run(
+            run_pool(
                 group,
                 _handle,
                 lifespan=partial(_lifespan, monitor.ids, start_worker),
                 until=end.is_over if burst else None,
                 on_error="skip",  # A failed task keeps its FAILED state, so it needs no dead letter.
-                name_of=worker_notes.job_name,
-                on_timeout=partial(worker_notes.mark_timed_out, tasks, monitor.ids),
-                on_excuse=partial(worker_notes.excuse, tasks, monitor.ids),
-                control=monitor.control,
-                stores_own_sends=True,
-                intercepted=False,  # The runner intercepts each run of a task, and not each delivery.
+                framework=monitor,
                 **options,
             )
         if burst:

@@ -32,7 +32,6 @@ from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, Share
 from kafkalite.api import interception
 from kafkalite.api.framework import refuse_inside_transaction
 from kafkalite.api.interception import AttemptInfo, Interception
-from kafkalite.api.writing.unstored_sends import temporary_barrier
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.tasks import unique_keys, worker_notes
@@ -59,8 +58,7 @@ from kafkalite.tasks.state import (
 from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import LEVELS, Unfinished, id_of, level_of
 from kafkalite.workers import failure_of
-from kafkalite.workers.failures import PoolFailure
-from kafkalite.workers.time_limits import Overdue, is_crash_excused, is_pool_stopping
+from kafkalite.workers.framework import Overdue, PoolFailure, is_crash_excused, is_pool_stopping, temporary_barrier
 
 T = TypeVar("T")
 

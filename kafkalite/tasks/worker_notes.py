@@ -91,7 +91,7 @@ def mark_timed_out(tasks: TaskStore, ids: WorkerIds, name: str, pid: int, stack:
             tasks.topics.set_entry(tx, ("stack", task.state.id, worker_id), stack, ttl=NOTE_TTL)
 
 
-def excuse(tasks: TaskStore, ids: WorkerIds, _names: list[str], pid: int) -> None:
+def excuse(tasks: TaskStore, ids: WorkerIds, pid: int) -> None:
     """Record that the tasks of a worker are not at fault if it is killed."""
     # A full store may be why the pool is being stopped.
     with suppress(KafkaliteError), tasks.brief_transaction(uses_reserve=True) as tx:

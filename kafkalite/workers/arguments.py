@@ -47,10 +47,7 @@ class HandlingOptions(TypedDict, total=False):
     job_timeout: float | None
     max_jobs: int | None
     until: Literal["end"] | Callable[[], object] | None
-    name_of: Callable[[Any], str] | None
     begin: Callable[[], object] | None
-    stores_own_sends: bool
-    intercepted: bool
     transactional: bool
     ordering: Literal["partition", "key"]
     max_records: int | None
@@ -66,10 +63,7 @@ def checked_handling(
     job_timeout: float | None = None,
     max_jobs: int | None = None,
     until: object = None,
-    name_of: Callable[[Any], str] | None = None,
     begin: Callable[[], object] | None = None,
-    stores_own_sends: bool = False,
-    intercepted: bool = True,
     transactional: bool = False,
     ordering: Literal["partition", "key"] = "partition",
     max_records: int | None = None,
@@ -102,10 +96,7 @@ def checked_handling(
         timeout=job_timeout,
         max_jobs=max_jobs,
         is_finite=until is not None,
-        name_of=name_of,
         begin=begin,
-        stores_own_sends=stores_own_sends,
-        is_intercepted=intercepted,
         is_transactional=transactional,
         orders_by_key=ordering == "key",
         batch_size=max_records,
@@ -113,8 +104,6 @@ def checked_handling(
     )
     _check_handler(handling)
     _check_lifespan(handling)
-    if name_of is not None:
-        _check_importable("name_of", name_of, "a function that takes a record")
     return handling
 
 

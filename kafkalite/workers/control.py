@@ -9,13 +9,13 @@ Nothing here waits for the supervisor's thread, which an outage of the store may
 
 import threading
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock, process_tree
 from kafkalite.workers.in_flight import Call
-from kafkalite.workers.messages import CancelRequest
+from kafkalite.workers.messages import CancelRequest, FrameworkRules
 from kafkalite.workers.process import WorkerProcess
 
 
@@ -92,3 +92,16 @@ class PoolControl:
             self._workers.pop(worker.pid, None)
         for call in worker.calls():
             self._on_lost_job(RunningJob(worker.pid, call))
+
+
+class Framework(Protocol):
+    """A framework, as the supervisor sees it. It calls each method in a thread, and waits for at most 2 s."""
+
+    rules: FrameworkRules
+    control: PoolControl
+
+    def record_timeout(self, name: str, pid: int, stack: str) -> None:
+        """Record that a worker is about to be killed, because the job with this name hangs at this stack."""
+
+    def excuse(self, pid: int) -> None:
+        """Record that the jobs of a worker are not at fault if it is killed, as when the pool has begun to stop."""

@@ -63,7 +63,7 @@ class Dispatcher:
 
         try:
             with self.work.joined():
-                if self._job.handling.stores_own_sends:
+                if self._job.handling.framework is not None:  # Its handler waits for its own sends.
                     self.work.sends.disable()
                 link.send(Ready())
                 self._process()

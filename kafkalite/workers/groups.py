@@ -268,7 +268,7 @@ class PooledShareGroup:
         locked = self._locked_by(process)
         acknowledgements = {record: _acknowledgement(record, AcknowledgeType.EXCUSE) for record in locked}
 
-        counts_own_attempts = self.job.max_crashes > 0
+        counts_own_attempts = self.job.handling.framework is not None
         for timeout in timeouts:
             if timeout.call.record in locked and not counts_own_attempts:
                 acknowledgements[timeout.call.record] = self._failed_delivery(timeout)

@@ -62,7 +62,7 @@ class Handler:
         seat = attempt.seat
         seat.began_ms = now_ms
         seat.offset = record.offset
-        if self._handling.name_of is not None:
+        if self._handling.framework is not None:
             seat.name = self._handling.name(record).encode()
 
     def new_context(self, attempt: Attempt) -> contextvars.Context:
@@ -84,7 +84,7 @@ class Handler:
         outcome: AnyOutcome = Outcome.HANDLED
         try:
             for argument in self._arguments(attempt):
-                if interception.installed and self._handling.is_intercepted:
+                if interception.installed and self._handling.framework is None:
                     result = context.copy().run(self._call_intercepted, attempt, function, argument)
                 else:
                     result = context.copy().run(function, argument, *self._state)
@@ -138,7 +138,7 @@ class Handler:
     async def _call_async(self, attempt: Attempt, function: Any, argument: object) -> AnyOutcome:
         """Await one call within `job_timeout`, and return its outcome. Only an exit like `SystemExit` is raised."""
         blocks = None
-        if interception.installed and self._handling.is_intercepted:
+        if interception.installed and self._handling.framework is None:
             blocks = self._interception_of(attempt, argument)
             blocks.begin()
 
@@ -223,7 +223,8 @@ class Handler:
             attempt.handled_count -= last_call_size
             outcome = _ENDED_TRANSACTION
 
-        attempt.send_owner.end(covers_failures=outcome is not Outcome.HANDLED or self._handling.stores_own_sends)
+        stores_own_sends = self._handling.framework is not None
+        attempt.send_owner.end(covers_failures=outcome is not Outcome.HANDLED or stores_own_sends)
         attempt.outcome = outcome
         attempt.task = None  # The task's context refers to the attempt, and the cycle would keep its records in memory.
         # An abandoned attempt keeps its seat, so that the supervisor counts a crash. Any other leaves it at once,

@@ -51,7 +51,7 @@ class Seat(ctypes.Structure):
         ("limit_end_ms", ctypes.c_int64),  # when the earliest `time_limit` ends, or 0
         ("limit_ms", ctypes.c_int64),  # the length of that limit
         ("thread_id", ctypes.c_uint64),  # of the thread that runs the user's code
-        ("name", ctypes.c_char * MAX_NAME_BYTES),  # of the job, in UTF-8; empty without `name_of`
+        ("name", ctypes.c_char * MAX_NAME_BYTES),  # of the job, in UTF-8; empty without a framework
         # `control` describes the other fields.
         ("block_id", ctypes.c_int64),  # of the `cancelable` block that the call is in, or 0
         ("block_began_ms", ctypes.c_int64),

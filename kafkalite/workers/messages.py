@@ -26,6 +26,15 @@ def position_text(position: RecordPosition) -> str:
     return f"{topic!r}, partition {partition}, offset {offset}"
 
 
+class FrameworkRules(NamedTuple):
+    """What the workers know of a `Framework`, whose handler accounts for its own attempts."""
+
+    name_of: Callable[[Any], str]
+    """Names a record's job in the log and the status, in up to `MAX_NAME_BYTES`. Workers must be able to import it."""
+    max_crashes: int
+    """The handler fails a job after this many crashes. The run that could be the last is alone in its worker."""
+
+
 class Handling(NamedTuple):
     """How a worker of either kind of group calls its handler."""
 
@@ -40,13 +49,9 @@ class Handling(NamedTuple):
     """The number of calls after which a worker is replaced."""
     is_finite: bool
     """Whether the pool has an `until`."""
-    name_of: Callable[[Any], str] | None
     begin: Callable[[], object] | None
     """A worker calls this before it imports the handler."""
-    stores_own_sends: bool = False
-    """Whether the handler waits for its sends and deals with their failures, as the runner of tasks does."""
-    is_intercepted: bool = True
-    """False if the handler runs the interceptors itself, as the runner of tasks does."""
+    framework: FrameworkRules | None = None
     is_transactional: bool = False
     orders_by_key: bool = False
     batch_size: int | None = None
@@ -61,9 +66,9 @@ class Handling(NamedTuple):
 
     def name(self, record: Record[Any, Any]) -> str:
         """Return what the log calls a record's job."""
-        if self.name_of is not None:
-            with suppress(Exception):  # `name_of` is the user's code.
-                encoded = self.name_of(record).encode(errors="replace")
+        if self.framework is not None:
+            with suppress(Exception):  # The record may not be one of the framework's.
+                encoded = self.framework.name_of(record).encode(errors="replace")
                 return encoded[:MAX_NAME_BYTES].decode(errors="ignore")
         return position_text(record[:3])
 
@@ -82,8 +87,6 @@ class Job(NamedTuple):
     handling: Handling
     max_call_seconds: float = math.inf
     """When a call is overdue: after `job_timeout`, and for an async handler after the time for its cancellation."""
-    max_crashes: int = 0
-    """Unless this is 0, the handler counts crashes and timeouts itself, and fails a job after this many crashes."""
     transactional_id: str = ""
     """Only the successors of this worker have the same one."""
     ends: dict[TopicPartition, int] | None = None

@@ -8,7 +8,7 @@
     control      lets other threads cancel calls       time_limits   cancels coroutines
                                                        reporting     logs failures; see also `forwarded_logs`
 
-They communicate through `messages` and shared `memory`.
+They communicate through `messages` and shared `memory`. `framework` is the interface for code that is built on a pool.
 """
 
 import math
@@ -30,7 +30,7 @@ from kafkalite.workers.arguments import (
     check_picklable,
     checked_handling,
 )
-from kafkalite.workers.control import PoolControl
+from kafkalite.workers.control import Framework
 from kafkalite.workers.groups import AnyGroup, PooledConsumerGroup, PooledShareGroup
 from kafkalite.workers.lifetime import Lifetime
 from kafkalite.workers.messages import Handling
@@ -39,7 +39,6 @@ from kafkalite.workers.slot import PoolStatus
 WATCH_SECONDS: Final = 0.5
 
 
-@init_process.terminable()
 def run(
     group: AnyGroup,
     handler: Callable[..., object],
@@ -50,10 +49,6 @@ def run(
     dead_letter: "str | Topic[Any, Any] | None" = None,
     watch: Callable[[PoolStatus], object] | None = None,
     watch_seconds: float = WATCH_SECONDS,
-    on_timeout: Callable[[str, int, str], object] | None = None,
-    on_excuse: Callable[[list[str], int], object] | None = None,
-    max_crashes: int = 0,
-    control: PoolControl | None = None,
     **options: Unpack[HandlingOptions],
 ) -> PoolStatus:
     """Process a group's records in worker processes, until SIGTERM, Ctrl-C or `group.stop()`.
@@ -67,26 +62,44 @@ def run(
         dead_letter: The dead letter topic or its name.
         watch: Called in this thread with the pool's status, periodically and at the end.
         watch_seconds: The interval of those calls.
-        on_timeout: Called in a thread of this process just before a worker is killed for a job that has exceeded
-            `job_timeout` or a `time_limit`. It gets the job's name, the worker's pid, and the stack at which the job
-            hung. The kill waits for it for at most 2 s.
-        on_excuse: Called in the same way with the names of a worker's jobs and its pid, if a later kill of that worker
-            is not their fault, usually because the pool has begun to stop.
-        max_crashes: For a share group's handler that counts crashes and timeouts itself: after how many crashes it
-            fails a job. The run that could be the last is then alone in its worker, and a timeout counts no delivery.
-        control: For `kafkalite.tasks`. This is internal, and can change without notice.
         **options: `concurrency`, `lifespan`, `backoff`, `job_timeout`, `max_jobs`, `until`, `transactional` and
             `ordering`, as in the group's `run`. With `max_records` and `max_wait`, this is its `run_batches`.
             `until` may also be a function that returns true to stop the pool. It is called about every 0.25 s while
-            the pool is idle, and otherwise every 2 s. Each worker calls `begin()` before it imports the handler, and
-            `name_of(record)` for the job's name in the log and the status, of which 250 bytes are kept.
+            the pool is idle, and otherwise every 2 s. Each worker calls `begin()` before it imports the handler.
             If `begin` returns a function, that gets the rest of the worker's life as a function to call.
-            `stores_own_sends=True` says that the handler waits for its producers itself, so the group does not.
-            `intercepted=False` keeps interceptors from seeing its calls and its failures.
 
     Returns:
         The final status.
     """
+    return run_pool(
+        group,
+        handler,
+        framework=None,
+        workers=workers,
+        retries=retries,
+        on_error=on_error,
+        dead_letter=dead_letter,
+        watch=watch,
+        watch_seconds=watch_seconds,
+        **options,
+    )
+
+
+@init_process.terminable()
+def run_pool(
+    group: AnyGroup,
+    handler: Callable[..., object],
+    *,
+    framework: Framework | None,
+    workers: int = 1,
+    retries: int | None = None,
+    on_error: Literal["raise", "skip", "dead_letter"] | None = None,
+    dead_letter: "str | Topic[Any, Any] | None" = None,
+    watch: Callable[[PoolStatus], object] | None = None,
+    watch_seconds: float = WATCH_SECONDS,
+    **options: Unpack[HandlingOptions],
+) -> PoolStatus:
+    """Like `run`, optionally for a framework."""
     from kafkalite.workers.supervisor import Hooks, Supervisor  # noqa: PLC0415  (each worker imports this module)
 
     if greenlets.is_patched() or greenlets.is_patched("socket"):
@@ -95,8 +108,6 @@ def run(
             "module that the pool imports. For concurrent jobs, pass concurrency="
         )
     check_count("workers", workers, MAX_WORKERS)
-    if type(max_crashes) is not int or max_crashes < 0:
-        raise ConfigError(f"max_crashes={max_crashes!r} is not valid: pass an int, 0 or more")
 
     enclosing.refuse_write(group._backend, "the work of a pool", "run the pool outside the transaction")
 
@@ -106,6 +117,8 @@ def run(
     until = options.get("until")
     with Lifetime(group, is_finite=until is not None) as lifetime:
         handling = checked_handling(handler, **options)
+        if framework is not None:
+            handling = handling._replace(framework=framework.rules)
         check_group(group, handling)
 
         pooled: PooledConsumerGroup | PooledShareGroup
@@ -113,12 +126,12 @@ def run(
             pooled = PooledShareGroup(group, handling, retries, on_error, dead_letter)
         else:
             pooled = PooledConsumerGroup(group, handling, retries, on_error, dead_letter)
-        pooled.job = pooled.job._replace(max_call_seconds=_max_call_seconds(handling), max_crashes=max_crashes)
+        pooled.job = pooled.job._replace(max_call_seconds=_max_call_seconds(handling))
         check_picklable(pooled.job)
 
         if not pooled.prepare(workers, until, lifetime.must_stop):
             return PoolStatus((), is_stopping=True)
-        hooks = Hooks(watch, watch_seconds, until, on_timeout, on_excuse, control or PoolControl())
+        hooks = Hooks(watch, watch_seconds, until, framework)
         return Supervisor(pooled, workers, hooks, lifetime).run()
 
 

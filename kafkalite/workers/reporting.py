@@ -57,7 +57,7 @@ def give_up(
     """Tell the interceptors that a record has failed permanently. Return the exception to log."""
     if error is None:
         error = stand_in(text, failure.traceback)
-    if job.handling.is_intercepted:
+    if job.handling.framework is None:
         interception.report_failure(attempt, error)
     return error
 

@@ -228,8 +228,9 @@ class ShareWork:
 
         turn = None
         if record.delivery_count > 1:
-            # A crash in this delivery fails the record. With `max_crashes`, only crashes count as deliveries.
-            last_delivery = self._job.max_crashes or self._config.max_delivery_count
+            # A crash in this delivery fails the record. With a framework, only crashes count as deliveries.
+            framework = self._job.handling.framework
+            last_delivery = self._config.max_delivery_count if framework is None else framework.max_crashes
             turn = link.ask(TurnRequest(log_id, record.offset, is_last=record.delivery_count >= last_delivery))
         if turn is not None and not self._wait_for_turn(record, log_id, turn):
             return None
@@ -335,7 +336,7 @@ class ShareWork:
         """Queue an acknowledgement. Return False if the record has lost its lock."""
         handling = self._job.handling
         recall.exempt(self._link.header, self._link.log_id(record.topic, record.partition), record.offset)
-        if handling.name_of is not None:
+        if handling.framework is not None:
             self._acquisitions.names[record[:3]] = handling.name(record)
 
         try:

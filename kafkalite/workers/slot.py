@@ -31,7 +31,7 @@ class WorkerStatus(NamedTuple):
     in_flight: RecordPosition | None
     """The record that has been in flight the longest."""
     job_name: str | None
-    """What the log calls that record: the result of `name_of`, or else its position."""
+    """What the log calls that record: its position, unless a framework has named it."""
 
 
 class PoolStatus(NamedTuple):

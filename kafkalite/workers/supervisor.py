@@ -41,7 +41,7 @@ from kafkalite.system import clock, descriptors, disk, init_process, process_tre
 from kafkalite.system.clock import Deadline
 from kafkalite.system.reaper import Reaper
 from kafkalite.workers import forwarded_logs, messages
-from kafkalite.workers.control import PoolControl
+from kafkalite.workers.control import Framework, PoolControl
 from kafkalite.workers.failures import failure_with_stack
 from kafkalite.workers.groups import CALL_SECONDS, PooledConsumerGroup, PooledShareGroup, recording_signals
 from kafkalite.workers.history import PartitionHistory
@@ -71,7 +71,7 @@ ORPHAN_SECONDS: Final = 5.0
 UNTIL_SECONDS: Final = 1.75
 """How often a busy pool calls `until`."""
 HOOK_SECONDS: Final = 2.0
-"""How long `on_timeout` and `on_excuse` may block the supervisor."""
+"""How long the methods of a `Framework` may block the supervisor."""
 MAX_RESERVED_SECONDS: Final = 1.0
 """How long a record that runs alone may keep its worker from taking others, before that worker is retired."""
 SLOW_JOB_MS: Final = 300_000
@@ -87,9 +87,7 @@ class Hooks(NamedTuple):
     watch: Callable[[PoolStatus], object] | None
     watch_seconds: float
     until: object
-    on_timeout: Callable[[str, int, str], object] | None
-    on_excuse: Callable[[list[str], int], object] | None
-    control: PoolControl
+    framework: Framework | None
 
 
 class Supervisor:
@@ -100,6 +98,7 @@ class Supervisor:
     ) -> None:
         self._group = group
         self._hooks = hooks
+        self._control = PoolControl() if hooks.framework is None else hooks.framework.control
         self._lifetime = lifetime
         self._job = group.job
         self._laps = group.laps
@@ -230,7 +229,7 @@ class Supervisor:
 
     def _change_topics(self) -> None:
         """Replace the workers if the pool has other topics now. A member's topics are fixed when it joins."""
-        group = self._hooks.control.take_next_group()
+        group = self._control.take_next_group()
         if group is None:
             return
         assert isinstance(self._group, PooledShareGroup)
@@ -256,7 +255,7 @@ class Supervisor:
     def _start(self, slot: Slot) -> None:
         try:
             slot.current = WorkerProcess(slot.number, self._job_for(slot))
-            self._hooks.control.add_worker(slot.current)
+            self._control.add_worker(slot.current)
         except FileNotFoundError:
             interrupts.reraise()
             self._fail("no worker can start, because the working directory was removed: restart the pool", None)
@@ -374,9 +373,9 @@ class Supervisor:
         self._verdicts[process] = verdict
         self._recall(process, is_ending=True)
 
-        on_timeout = self._hooks.on_timeout
-        if on_timeout is not None:
-            _run_hooks([partial(on_timeout, call.name, process.pid, stack) for call, stack in verdict.timeouts])
+        if self._hooks.framework is not None:
+            record_timeout = self._hooks.framework.record_timeout
+            _run_hooks([partial(record_timeout, call.name, process.pid, stack) for call, stack in verdict.timeouts])
         if verdict.timeouts:
             with _warning_of("a timeout was not recorded"):
                 self._group.prepare_kill(process, verdict.timeouts)
@@ -518,7 +517,7 @@ class Supervisor:
             # It has crashed, and the subprocesses of its calls would continue beside their next attempts.
             process_tree.kill(process.pid)
 
-        self._hooks.control.remove_worker(process)
+        self._control.remove_worker(process)
         was_canceled = process in self._verdicts and self._verdicts[process].is_cancellation
         description = self._account_for_calls(process)
         self._suspects.forget(process)
@@ -606,7 +605,7 @@ class Supervisor:
     def _log_timeout(self, process: WorkerProcess, timeout: Timeout) -> None:
         call = timeout.call
         text = f"{call.name} timed out after {call.limit_text(self._job)}"
-        if call.record_count == 1 and not self._job.max_crashes:
+        if call.record_count == 1 and self._hooks.framework is None:
             text += f", {self._job.attempt_text(call.attempt)}"
         _log.warning("worker %d: %s", process.number, log_text(f"{text}\n{timeout.stack}".rstrip()))
 
@@ -665,8 +664,7 @@ class Supervisor:
 
     def _excuse_calls(self, workers: Sequence[WorkerProcess]) -> None:
         """Record that the in-flight records of these workers are not at fault if they are killed."""
-        names = {process: [call.name for call in process.calls()] for process in workers}
-        busy_processes = [process for process in names if names[process]]
+        busy_processes = [process for process in workers if process.calls()]
         with _warning_of(
             "the pool could not record that its in-flight records are not at fault, so killing their workers would "
             "count against those records"
@@ -674,9 +672,8 @@ class Supervisor:
             for process in busy_processes:
                 self._group.prepare_kill(process, timeouts=())
 
-        on_excuse = self._hooks.on_excuse
-        if on_excuse is not None:
-            _run_hooks([partial(on_excuse, names[process], process.pid) for process in busy_processes])
+        if self._hooks.framework is not None:
+            _run_hooks([partial(self._hooks.framework.excuse, process.pid) for process in busy_processes])
 
     def _kill_all(self) -> None:
         """Kill the remaining workers, and remove them from the group."""
@@ -685,7 +682,7 @@ class Supervisor:
             process.kill()
         for process in remaining:
             process.join()
-            self._hooks.control.remove_worker(process)
+            self._control.remove_worker(process)
             process.close()
             self._slot_of(process).remove(process)
         if remaining:

@@ -103,9 +103,16 @@ def find_running(app: Tasks) -> None:
 def start_pool(app: Tasks) -> None:
     """Run a pool without workers, whose monitor performs each duty once."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("kafkalite.workers.run", lambda *_, **__: None)
+        patch.setattr("kafkalite.tasks.pool.run_pool", lambda *_, **__: None)
         patch.setattr("kafkalite.tasks.monitor.Monitor._repeat", lambda _self, _purpose, _seconds, duty, **_: duty())
-        pool.run(TaskStore(app.store), lambda: app._runner().handle, ["default"], finds_queues=True, names=["job"])
+        pool.run(
+            TaskStore(app.store),
+            lambda: app._runner().handle,
+            ["default"],
+            finds_queues=True,
+            names=["job"],
+            max_crashes=5,
+        )
 
 
 @pytest.mark.parametrize("operation", [Tasks.counts, find_running, start_pool])

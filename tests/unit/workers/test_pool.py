@@ -11,7 +11,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import ConcurrentUseError, ConfigError, UnknownTopicError
-from kafkalite.workers import groups, run
+from kafkalite.workers import groups
 from kafkalite.workers.arguments import checked_handling
 from tests.unit.workers.kit import fill, store
 
@@ -52,13 +52,6 @@ def test_both_kinds_of_group_refuse_invalid_retry_options(store: kafkalite.Store
         group.run(handle, dead_letter="jobs")
     with pytest.raises(UnknownTopicError):
         group.run(handle, dead_letter="missing")
-
-
-@pytest.mark.parametrize("bad", [None, "5", -1, True, 1.5])
-def test_invalid_max_crashes_is_refused(store: kafkalite.Store, bad: Any) -> None:
-    fill(store, [b"a"])
-    with pytest.raises(ConfigError, match=f"max_crashes={bad!r} is not valid"):
-        run(store.consumer_group("g", "jobs"), handle, max_crashes=bad, until="end")
 
 
 def test_more_workers_than_partitions_warns_with_a_hint(store: kafkalite.Store) -> None:
