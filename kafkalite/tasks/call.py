@@ -13,8 +13,15 @@ from kafkalite.errors import ConfigError, TaskTimeoutError
 from kafkalite.system import descriptors
 from kafkalite.tasks.context import TaskContext
 from kafkalite.tasks.state import MAX_VALUE_BYTES
-from kafkalite.workers import AttemptFailure, time_limit
-from kafkalite.workers.framework import FUTURES, await_in_loop, cancelable, discard_returned_work, is_lazy_iterator
+from kafkalite.workers import time_limit
+from kafkalite.workers.framework import (
+    FUTURES,
+    AttemptFailure,
+    await_in_loop,
+    cancelable,
+    discard_returned_work,
+    is_lazy_iterator,
+)
 
 _loops_by_pid: Final[dict[int, asyncio.AbstractEventLoop]] = {}
 

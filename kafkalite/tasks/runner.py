@@ -57,8 +57,14 @@ from kafkalite.tasks.state import (
 )
 from kafkalite.tasks.task_store import TaskStore
 from kafkalite.tasks.topics import LEVELS, Unfinished, id_of, level_of
-from kafkalite.workers import failure_of
-from kafkalite.workers.framework import Overdue, PoolFailure, is_crash_excused, is_pool_stopping, temporary_barrier
+from kafkalite.workers.framework import (
+    Overdue,
+    PoolFailure,
+    failure_of,
+    is_crash_excused,
+    is_pool_stopping,
+    temporary_barrier,
+)
 
 T = TypeVar("T")
 

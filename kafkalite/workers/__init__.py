@@ -1,6 +1,6 @@
 """Worker pools: processes that pass the records of a group to a handler.
 
-`ConsumerGroup.run` and `ShareGroup.run` cover most uses. These names are for frameworks that are built on a pool.
+`ConsumerGroup.run` and `ShareGroup.run` cover most uses. This `run` also reports the pool's status.
 """
 
 try:
@@ -11,9 +11,8 @@ except RuntimeError as error:
     )
     raise
 
-from kafkalite.workers.failures import AttemptFailure, failure_of
 from kafkalite.workers.pool import run
 from kafkalite.workers.slot import PoolStatus, WorkerStatus
 from kafkalite.workers.time_limits import time_limit
 
-__all__ = ["AttemptFailure", "PoolStatus", "WorkerStatus", "failure_of", "run", "time_limit"]
+__all__ = ["PoolStatus", "WorkerStatus", "run", "time_limit"]

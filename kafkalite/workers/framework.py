@@ -10,7 +10,7 @@ blocks for an attempt, with which the handler calls the user's code by the same 
 
 from kafkalite.api.writing.unstored_sends import temporary_barrier
 from kafkalite.workers.control import Framework, PoolControl, RunningJob
-from kafkalite.workers.failures import PoolFailure
+from kafkalite.workers.failures import AttemptFailure, PoolFailure, failure_of
 from kafkalite.workers.messages import FrameworkRules
 from kafkalite.workers.pool import run_pool
 from kafkalite.workers.returned_work import FUTURES, discard_returned_work, is_lazy_iterator
@@ -18,6 +18,7 @@ from kafkalite.workers.time_limits import Overdue, await_in_loop, cancelable, is
 
 __all__ = [
     "FUTURES",
+    "AttemptFailure",
     "Framework",
     "FrameworkRules",
     "Overdue",
@@ -27,6 +28,7 @@ __all__ = [
     "await_in_loop",
     "cancelable",
     "discard_returned_work",
+    "failure_of",
     "is_crash_excused",
     "is_lazy_iterator",
     "is_pool_stopping",

@@ -5,12 +5,14 @@ import re
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import kafkalite
 from kafkalite.errors import WorkerError
 from kafkalite.workers import time_limit
+from kafkalite.workers.framework import FrameworkRules, PoolControl, run_pool
 from tests.integration.workers.kit import both_kinds, run
 from tests.kit.procs import is_running
 from tests.unit.workers.kit import fill, store
@@ -40,15 +42,24 @@ def test_a_time_limit_is_reported_by_name_before_the_kill(
     reported = []
     names = set()
 
-    def on_timeout(name: str, pid: int, stack: str) -> None:
+    group = store.share_group("g", "jobs") if is_queue else store.consumer_group("g", "jobs")
+
+    def record_timeout(name: str, pid: int, stack: str) -> None:
         assert "in limited" in stack
         assert is_running(pid)
         reported.append(name)
+        group.stop()
 
-    run(
-        store, handler, is_queue=is_queue, attempts=1, name_of=name_of, on_timeout=on_timeout, watch_seconds=0,
-        until=lambda: list(store.topic("dead").read()), watch=lambda status: names.add(status.workers[0].job_name),
-    )  # fmt: skip
+    framework = Mock(rules=FrameworkRules(name_of, max_crashes=5), control=PoolControl(), record_timeout=record_timeout)
+    run_pool(
+        group,
+        handler,
+        framework=framework,
+        dead_letter="dead",
+        watch_seconds=0,
+        watch=lambda status: names.add(status.workers[0].job_name),
+    )
+
     assert reported == ["job slow"]
     assert "job slow" in names
     assert re.search(r"job slow timed out .* 0\.2 s", caplog.text)
