@@ -1,7 +1,7 @@
 """The reports that `check`, `repair`, `vacuum` and the other maintenance operations return.
 
-The *journal* holds a store's record batches, in numbered *segments*. A *log* is the sequence of batches of one
-partition. Log 0, the *catalog*, holds topics, users, ACLs and settings.
+Some reports refer to a store's files, which docs/format.md describes: the journal, its numbered segments, and the log
+of each partition. Log 0 is the catalog, with topics, users, ACLs and settings.
 """
 
 # `dataclasses` is slow to import, so the modules that `import kafkalite` loads import this one only for types.

@@ -2,8 +2,8 @@
  *
  * It uses standard C, except in linux.c, and Python's limited API. It calls LMDB, XXH3 and zstd through Python.
  *
- * A function *fails* by returning false or NULL. If an exception is set, that is an *error*, which is raised to the
- * Python caller. Otherwise the function *declines*: the caller gets None, and runs the Python version instead.
+ * A function fails by returning false or NULL. If an exception is set, that is an error, which is raised to the
+ * Python caller. Otherwise the function declines: the caller gets None, and runs the Python version instead.
  * Arguments are borrowed references, unless a comment says that a function steals one.
  */
 #define PY_SSIZE_T_CLEAN

@@ -1,6 +1,6 @@
 /* Committer._append_in_python (storage/commit.py), for operations that only append to topics.
  *
- * The caller holds WRITE, the lock for the index's write transactions. It calls begin_commit(); then for each operation
+ * The caller holds WRITE. It calls begin_commit(); then for each operation
  * begin_operation(), check_expectation() and add_batch(); and finally end_commit(). Each returns false on error, or to
  * decline, and the caller then calls abort_commit(). The Commit owns all references.
  *

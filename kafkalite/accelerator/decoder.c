@@ -1,4 +1,4 @@
-/* Decodes native batches (envelope.py and native.py in formats/records), and joins consecutive small ones into a *run*
+/* Decodes native batches (envelope.py and native.py in formats/records), and joins consecutive small ones into a run
  * (runs.py).
  *
  * A native payload is a MessagePack array of five columns. Each is an array with one item for each record, or nil if

@@ -1,6 +1,6 @@
 /* Flusher._lead (storage/flush.py), when no other flush is running, has failed or was abandoned.
  *
- * A flush announces its due time in the page that all processes share, flushes the journal, and then *publishes* the
+ * A flush announces its due time in the page that all processes share, flushes the journal, and then publishes the
  * flushed position in that page. Any Python code might close the page, so each access looks up its memory again.
  *
  * Functions return false on error, or to decline. Nothing is committed here: the Commit owns the references, and has a

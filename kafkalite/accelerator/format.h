@@ -153,8 +153,8 @@ enum {
     POSITIONS_SIZE = 117,
 };
 
-/* The tables of keys and of their history: storage/index/key_index.py. A row has one *entry* for each record. A *token*
- * is a record's key, shortened if it is longer than MAX_KEY_BYTES. A history row's key ends with an offset. */
+/* The tables of keys and of their history: storage/index/key_index.py. A row has one key entry for each record.
+ * A history row's key ends with an offset. */
 enum {
     HISTORY_KEY_AT_TOKEN_SIZE = 5,
     HISTORY_KEY_AT_TOKEN = 7,
@@ -167,7 +167,7 @@ enum {
     NO_RECORD = -1,
 };
 
-/* Indexes into SharedPage.flush_words: system/shared_page.py. The flushed position has two *slots*, which are written
+/* Indexes into SharedPage.flush_words: system/shared_page.py. The flushed position has two cells, which are written
  * in turn, so that a kill leaves one of them intact. */
 enum {
     FLUSH_WORD_COUNT = 0,

@@ -1,7 +1,7 @@
 /* Copies batches out of the journal, and verifies the copies: batch_reads.read, for many frames.
  *
- * A *frame* is a batch after a header with its checksum, the *chain*. Readers hold no lock, so the cleaner may remove
- * or reuse a segment during a read. It then increments the counter Segments.changes, which release_map() checks.
+ * Readers hold no lock, so the cleaner may remove or reuse a segment during a read. It then increments the
+ * counter Segments.changes, which release_map() checks.
  */
 #include "reads.h"
 

@@ -1,5 +1,5 @@
 /* Finds a log's next batches and a key's records in a snapshot of the index. index.py and key_index.py in storage/index
- * describe the rows. A batch is *published* if readers may see it.
+ * describe the rows.
  *
  * It visits the same rows as Python, and declines if one is malformed or out of order.
  */

@@ -1,4 +1,4 @@
-/* Reads the last record of a key, or a *page* of its records, as local/read/table.py does.
+/* Reads the last record of a key, or a key page, as local/read/table.py does.
  *
  * A page takes two calls: find_key() within a snapshot of the index, and read_key() after that has ended.
  */
@@ -203,7 +203,7 @@ static PyObject *find_key(PyObject *Py_UNUSED(module), PyObject *arguments)
     return Py_BuildValue("y#LLK", locations, locations_size, next_start, search.end, unpublished_tail(&search));
 }
 
-/* A page that is being read. Consecutive records with the same leader epoch and timestamp type form one *part*, which
+/* A page that is being read. Consecutive records with the same leader epoch and timestamp type form one part, which
  * becomes a Fetched. */
 typedef struct {
     /* Arguments of read_key(). The references are borrowed. */

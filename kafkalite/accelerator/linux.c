@@ -1,7 +1,7 @@
 /* The system calls of every commit, for which Python's wrappers cost more than the kernel.
  *
- * A file is *linked* while it has a name. Writes to a deleted file succeed, so a commit must check that its file is
- * still linked. The Commit owns all references.
+ * Writes to a deleted file succeed, so a commit must check that its file still has a name.
+ * The Commit owns all references.
  */
 #include "commit.h"
 

@@ -4,7 +4,7 @@
  * type. An item of another type stays in `input`, so the caller can try the next type. No function sets an exception.
  */
 
-/* The *tag* is an item's first byte. The tag of a "fix" type includes the item's value or length. */
+/* An item begins with a type tag. The tag of a "fix" type includes the item's value or length. */
 enum {
     TAG_FIXINT = 0x00,
     TAG_FIXINT_LAST = 0x7F,

@@ -1,5 +1,4 @@
-/* Unpacks Python's operations (backend/operation.py) for commit.c. An *operation* is one atomic commit: batches to
- * append, and the expectations that must hold for that.
+/* Unpacks Python's operations (backend/operation.py) for commit.c.
  *
  * Functions return false or NULL on error, or to decline. The Commit owns all references.
  */

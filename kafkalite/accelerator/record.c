@@ -1,6 +1,6 @@
 /* Topic.append after the serdes: TopicEncoder.encode_one, then Engine.commit_all, without the objects in between.
  *
- * It *seals* the record into a batch that lacks only its offset, takes the WRITE lock, and commits the batch. The flush
+ * It seals the record into a batch that lacks only its offset, takes the WRITE lock, and commits the batch. The flush
  * and the wake-ups that follow are Python's: Engine._finish. `append_atomically` takes the same path with several
  * records, each in a batch of its own.
  *

@@ -1,17 +1,11 @@
 """The allocator: prepares the journal's next segment, and makes room for an operation that does not fit.
 
-A segment is prepared ahead, under SPARE, and then *announced* in the index, so that a roll under WRITE only writes.
-`storage.space` chooses its size. A commit that finds none appends nothing, releases WRITE, and calls `make_room`.
+A segment is prepared ahead, under SPARE, and then recorded in the index (`announce`), so that a roll under WRITE only
+writes. `storage.space` chooses its size. A commit that finds none appends nothing, releases WRITE, and calls
+`make_room`.
 
 That may run the cleaner, whose commits may need room too. The recursion ends there: a thread that holds CLEANER starts
 no other cleaning from here, and gets `StoreFullError` instead.
-
-A *roll* is the journal's move to its next segment, and the *spare* is that segment while it is unused. SPARE, WRITE and
-CLEANER are the locks, across processes, for preparing segments, for changing the index, and for cleaning. The *reserve*
-is the space that appends must leave for operations of a higher priority (`storage.space`).
-
-The lowest priority is APPEND, for new records. The highest is FREEING, for operations such as deletions. A *claim*
-counts a segment's space as used until the segment exists, so that no other process is granted the same bytes.
 """
 
 import contextlib

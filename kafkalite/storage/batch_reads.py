@@ -3,9 +3,6 @@
 A snapshot of the index does not keep the journal in place. Unless a reader holds WRITE or CLEANER, the cleaner can
 move, merge or remove a batch after the lookup, and free its segment, any number of times. To the read, that looks like
 damage. So such a reader passes its lookup and its read to `retrying`, which alone decides which of the two it was.
-
-A *position* is a byte address in the journal, where each batch lies in a *frame* with its checksums. WRITE and CLEANER
-are the locks for appending and for cleaning.
 """
 
 from collections.abc import Callable

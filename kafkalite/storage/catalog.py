@@ -21,11 +21,10 @@ value removes the fact. Keys and values are msgpack:
     ["lost", id]          [[first offset, end offset], …]: lost to damage, and discarded by a repair (`salvage`)
 
 `rows` turns a batch of facts into rows of the index, the same way at a commit and at a rebuild. Each partition is a
-log. Its log id is found by counting through the topic's extents. So it takes one record to create a topic with 100,000
-partitions, or to add as many. New partitions always come last, so a partition keeps its log.
+log. Its log id is found by counting through the topic's log ranges. So it takes one record to create a topic with
+100,000 partitions, or to add as many. New partitions always come last, so a partition keeps its log.
 
-An *extent* is a range of log ids, as [first log id, count]. The catalog's *epoch* is its version: the end offset of
-log 0 at the last change of topics or settings. In the index, the first byte of a row's key names its table.
+In the index, the first byte of a row's key names its table.
 """
 
 import struct

@@ -1,12 +1,11 @@
 """Changes to the catalog: creating, altering and deleting topics, and altering the store. Each is one commit.
 
-Each change passes a function to `Engine.decide`, which calls it under the write lock, and commits the *facts* (records
-of the catalog) that it returns. So no other process can come between a check and the change that depends on it.
-Deletions and changes of settings have the priority FREEING, because they must work in a full store.
+Each change passes a function to `Engine.decide`, which calls it under the write lock, and commits the facts that it
+returns. So no other process can come between a check and the change that depends on it. Deletions and changes of
+settings have the priority FREEING, because they must work in a full store.
 
 A `TopicState` is this process's cached description of a topic. `catalog.revalidate` and `Engine.current` both update it
-in place: the first so that a change starts from the stored topic, the second so that the caller sees the result. A
-topic is *unchosen* while it has one partition only because no caller has asked for a number.
+in place: the first so that a change starts from the stored topic, the second so that the caller sees the result.
 """
 
 from collections.abc import Mapping

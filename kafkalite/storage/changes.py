@@ -4,9 +4,6 @@ The journal is the record of changes: each frame between two published positions
 keep no extra state, and a writer that was killed, a replica and a read-only process need no special handling. A record
 of the catalog changes the logs that it names. One that names none, such as a deletion, counts as a change of every log.
 So do a new segment, and more frames than could be read in the time of a lookup in each of the reader's logs.
-
-A *frame* is one batch in the journal, whose header names its log. The *published* position is the byte of the journal
-up to which readers see the frames.
 """
 
 from collections import OrderedDict

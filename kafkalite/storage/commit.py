@@ -1,12 +1,7 @@
 """Append: the only way to write into a store.
 
-An `Operation` is one atomic commit: batches for any number of logs. The journal stores each batch in a *frame*, whose
-checksum, the *chain*, also covers that of the frame before it. A *position* is a byte address in the journal, and the
-*tail* is the position where it ends. The *era* grows with each rebuild after a crash, or in a replicated store with
-each new leader. It is the batches' leader epoch.
-
-Threads queue their operations. The thread that gets WRITE, the lock for the index's write transactions, appends all
-that are queued as a *group*, in one LMDB transaction:
+Threads queue their operations. The thread that gets WRITE appends all that are queued as a *commit group*, in one LMDB
+transaction:
 
 1. Read the tail.
 2. For each operation, check preconditions and sequences, assign offsets, and build frames.
@@ -32,10 +27,7 @@ have confirmed are final: then only the LMDB transaction is repeated.
 Ctrl-C is raised only once it is known whether the transaction committed. An operation is marked as done before it
 leaves the queue, so committing it again after an error appends it only once.
 
-An operation's `decide` is a function that computes its batches from the index, under WRITE. The logs before
-`FIRST_USER_LOG` are *internal*: their records also set rows of the index. One of them is the *catalog* of topics and
-settings. The *ledger* is the part of the index that tells the cleaner which logs have changed, and which bytes are
-live. The *shared page* is memory that all processes map. A store's *bound* is its `max_store_bytes`.
+An operation's `decide` is a function that computes its batches from the index, under WRITE.
 """
 
 import contextlib

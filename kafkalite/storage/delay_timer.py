@@ -4,7 +4,7 @@ A timer is set for the first due time that its process has seen, and no timer ru
 that schedules a record before all others of its topic increments a word of the shared page. The engine compares that
 word whenever it reads or commits, and a waiting reader does that at least once a second.
 
-Each delivery is decided under WRITE, the lock for appending, so timers that fire together deliver a record once.
+Each delivery is decided under WRITE, so timers that fire together deliver a record once.
 """
 
 import contextlib

@@ -11,9 +11,9 @@ The values of scheduled records are read from the journal.
 
 `schedule` diverts appends into this log, and removes canceled records. `deliver` returns the commit that moves due
 records to their topic, and `delay_timer` decides when to make it. Both remove a row under WRITE, and only if it exists,
-so a record is either canceled or delivered. WRITE is the lock that all processes take to append.
+so a record is either canceled or delivered.
 
-A *schedule id* is the name by which a user cancels a record. It begins with the due time, so ids sort by that.
+A schedule id begins with the due time, so ids sort by that.
 """
 
 from collections.abc import Iterator, Sequence

@@ -4,10 +4,10 @@ The journal's segments are divided like this, and every other file of the store 
 
     | header | frames of topics, frames of internal logs, and removed frames, in any order | not written yet |
 
-The size of each log comes from the *ledger*, the cleaner's tables in the index. The ledger lags for the logs that have
-changed since the last cleaning, so their new and their removed batches are looked up. If there are too many of those,
-they are sampled: the cost depends on the numbers of segments and partitions, but not on the number of batches.
-The samples of new batches only decide how the bytes written since then are divided among the logs. The sum is known.
+The size of each log comes from the ledger. The ledger lags for the logs that have changed since the last cleaning, so
+their new and their removed batches are looked up. If there are too many of those, they are sampled: the cost depends on
+the numbers of segments and partitions, but not on the number of batches. The samples of new batches only decide how the
+bytes written since then are divided among the logs. The sum is known.
 
 Removed frames have no row in the index. As for the cleaner, they are the written frames that belong to no log. After a
 rebuild of the index, all batches are new, so sampled logs include the removed frames until the next cleaning.

@@ -6,19 +6,7 @@ prepares segments and makes room. The cleaner and the delay timer attach to it t
 Any number of threads may call `commit` at once; readers take snapshots. A forked child inherits the parent's engine. At
 its next use the child closes what it inherited, without unlocking anything, and opens the store again.
 
-Terms:
-
-    position     A byte address in the journal. The *tail* is the position of the next append.
-    durable      Everything before this position is on disk.
-    published    Everything before this position is visible to readers.
-    checkpoint   A copy of the index, which lets recovery skip the older part of the journal.
-    retired      A replica whose directory has been replaced, and must no longer be read (`storage.retirement`).
-    WRITE        The lock, across processes, for every change of the index. RECOVER is the lock for opening and closing
-                 the store. `system.locks` has all locks, and their order.
-
-The *superblock* is the store's header on disk. The *shared page* is memory that all processes map. The *catalog* has
-the topics and settings, and its version is called its *epoch*. The *reserve* is disk space that appends must leave, so
-that a full store can still be emptied. `is_free_within` waits until no other thread holds a lock, without keeping it.
+`is_free_within` waits until no other thread holds a lock, without keeping it.
 """
 
 import contextlib

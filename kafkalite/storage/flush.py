@@ -1,9 +1,8 @@
 """Publish: one flush for all threads and processes that wait, outside the write lock.
 
-A *position* is a byte address in the journal, and the *tail* is where the journal ends. Two positions only increase:
-`durable`, which moves here, and `published`, which limits what readers see. In a store of durability `commit` they move
-together. FLUSH is the lock of the one thread that flushes, the *leader*. The *shared page* is memory that all processes
-map. A thread that wants its append published loops until `durable` has passed it:
+Two positions only increase: `durable`, which moves here, and `published`, which limits what readers see. In a store of
+durability `commit` they move together. The flusher holds FLUSH. A thread that wants its append published loops until
+`durable` has passed it:
 
     with FLUSH      it writes its expected finish time into the shared page, flushes every segment from `durable` to
                     the tail, and writes the flushed position into the page, which publishes that for all

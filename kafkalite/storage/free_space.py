@@ -3,8 +3,6 @@
 The sizes of the files cannot tell: they include dead batches, prepared segments and free pages of the index. So this
 counts the live bytes that the last cleaning recorded, all that the journal has received since, the index's rows, and
 the state of the internal logs with its reserve. Before a commit is refused, `Cleaner.reclaim` renews the count.
-
-The *ledger* is the cleaner's part of the index, which has the bytes of live batches in each segment.
 """
 
 from collections.abc import Mapping

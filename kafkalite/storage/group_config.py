@@ -1,6 +1,6 @@
 """The configuration of groups. As in Kafka, it exists independently of its group.
 
-Each is a *fact*, a keyed record of the catalog (`storage.catalog`), whose value is the group id and the settings.
+Each is a fact of the catalog (`storage.catalog`), whose value is the group id and the settings.
 """
 
 import hashlib

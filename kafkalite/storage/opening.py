@@ -3,14 +3,14 @@
 The superblock and the locks decide this, under RECOVER, before LMDB is opened:
 
     others have it open                       join them; nothing is rebuilt under them
-    alone, sealed, everything matches         trust the index
+    alone, closed cleanly, all matches        trust the index
     alone, open, same boot, mount, inodes     a process crashed: trust the index if the journal has its last commit;
         and session                           records after that were never acknowledged
     alone, anything else                      rebuild the index from the journal
     nothing there                             create the store; the superblock is written last
 
-A sealed store stays sealed until a process writes to it (`storage.unsealing`), so reading changes none of its bytes.
-After a write, the last process to close the store flushes it, syncs the index and seals the superblock again.
+A store keeps its clean end until a process writes to it (`storage.unsealing`), so reading changes none of its bytes.
+After a write, the last process to close the store flushes it, syncs the index and records a new clean end.
 
 If the index of a sealed store is rebuilt, the superblock cannot name the new one. So the file `index-seal` has the
 superblock as it would be with that index. It spares later readers the rebuild, and says that a new era is due. It
@@ -23,20 +23,7 @@ program can restore. If it differs, the store counts as a copy: its index is reb
 The decision precedes LMDB because opening a torn LMDB file can abort the process. After a machine crash the index is
 never trusted: it is not synced, so its pages may be of different ages.
 
-Terms:
-
-    superblock   The store's header, in two slots that are written in turn. The higher *generation* is the valid one.
-                 Variables call it `block`, because `superblock` is the module.
-    sealed       Closed cleanly: the superblock says where the journal ends, and identifies the matching index.
-    tail, chain  The position at which the journal ends, and the running checksum of its frames there.
-    era          The time between two rebuilds of the index after a crash.
-    run/         The directory of volatile files, such as the page of memory that all processes share.
-    RECOVER      The lock that a process holds while it opens or closes the store.
-    OPEN         The lock that all processes share while they have the store open. To get it exclusively is to be alone.
-
-A vacuum or a repair *replaces* a store: it builds a new one, and renames that to the same path. A *checkpoint* is a
-copy of the index from which a rebuild can continue. The *reserve* is a file that holds disk space back, so that a full
-store can still be opened and emptied.
+To get OPEN exclusively is to be alone. Variables call a superblock `block`, because `superblock` is the module.
 """
 
 import contextlib

@@ -1,10 +1,10 @@
-"""What a commit needs from the records of its batches. It is decoded before WRITE, the lock for appending, is acquired.
+"""What a commit needs from the records of its batches. It is decoded before WRITE is acquired.
 
 Only a topic with a key index or a limit on old timestamps needs any, and scheduled records. Code under WRITE decodes a
 batch itself if it is small, or if the topic's settings have changed in the meantime.
 
-A lookup by key reads its record's whole batch. So a large native batch for a topic with a key index is stored as
-small *parts*, whoever has written it. A batch in Kafka's format stays as it is, so that a fetch need not convert it.
+A lookup by key reads its record's whole batch. So a large native batch for a topic with a key index is stored as small
+parts, whoever has written it. A batch in Kafka's format stays as it is, so that a fetch need not convert it.
 """
 
 from collections.abc import Sequence

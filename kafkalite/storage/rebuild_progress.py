@@ -1,8 +1,8 @@
 """Reports the progress of an index rebuild to the user, and to other processes, which wait while it advances.
 
 A rebuild reports its phases to a `RebuildProgress`. That logs the reason at INFO, and the progress as warnings once the
-rebuild has taken a few seconds. It also advances a counter in the shared page. Other processes wait for RECOVER, the
-lock for opening the store, for as long as that counter changes.
+rebuild has taken a few seconds. It also advances a counter in the shared page. Other processes wait for RECOVER for as
+long as that counter changes.
 """
 
 from collections.abc import Callable

@@ -3,20 +3,12 @@
 `JournalScan` finds the valid frames; `Derivation` turns them into the index's rows. Both serve the rebuild after a
 machine crash, and `check`, which compares the result with the index in use.
 
-Terms:
-
-    frame        One batch in the journal. The last frame of a commit has the COMMIT flag. Each frame also records the
-                 position up to which the journal was `durable` when it was written.
-    chain        The running checksum that ties each frame to the one before it.
-    roll         The move to the next segment: an END frame, and then that segment's header.
-    era          The time between two rebuilds.
-    copy         A batch that the cleaner has appended to replace earlier ones, with the same offsets.
-    checkpoint   An earlier state of the index, from which a rebuild can continue.
-    state row    The index's row with the last value of a key in an internal log. Log 0 is the catalog.
+The last frame of a commit has the COMMIT flag. Each frame also records the position up to which the journal was
+`durable` when it was written.
 
 The rules:
 
-- Segments form a path: each header names where its predecessor ends, by position and chain. The newest segment is the
+- Segments form the journal path: each header names where its predecessor ends, by position and chain. The newest segment is the
   one with the highest number whose path is complete. If a header names an end that its predecessor does not have, its
   roll was never committed.
 - If the cleaner removed a header's predecessor, the header's link names the end of an earlier segment instead, or says
@@ -39,8 +31,6 @@ durable before the new index is renamed into place, and segments are unlinked la
 A roll writes END and the next header before its transaction commits. After a kill in between, the next append
 overwrites END, so the header names an end that its predecessor no longer has (`_ends_at`). If nothing is appended
 before the store is closed, the header still connects, and only the seal shows that it does not count (`sealed_at`).
-
-A journal is *sealed* if the store was closed cleanly. The superblock, the store's header, then says where it ends.
 """
 
 import contextlib

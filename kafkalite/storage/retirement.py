@@ -1,4 +1,4 @@
-"""Retiring a replica: the processes that have its directory open stop reading it, and release its files.
+"""Withdrawing a replica: the processes that have its directory open stop reading it, and release its files.
 
 A host that replaces its replica by the leader's copy cannot wait for local readers. So it increments a counter in the
 shared page, which every snapshot compares with its value at the opening (`Index.is_retired`). Nothing durable changes,

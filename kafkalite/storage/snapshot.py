@@ -3,9 +3,6 @@
 `Engine.read(fn)` calls `fn` with a `Snapshot`. `Engine.decide(fn)` calls it with a `WritableSnapshot`, under the write
 lock. A snapshot, and every iterator that it returns, is valid only until `fn` returns. Keep `fn` short: the index
 cannot reuse a page that a snapshot may still see.
-
-A *log* has the batches of one partition, or internal records such as committed offsets. A batch is *published* once
-readers may see it. A *copy* is a batch that the cleaner has written to replace published ones, with the same offsets.
 """
 
 from collections.abc import Callable, Iterable, Iterator

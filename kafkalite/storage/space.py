@@ -3,13 +3,10 @@
 Deleting records takes space before it frees any: the deletion is itself a commit, and the cleaner may have to copy live
 batches out of a segment. If appends could take the last byte, a full store would stay full. So they are refused early.
 
-    bound      `max_store_bytes`. Without one, only the disk's free space limits the store.
-    reserve    The space that appends must leave. 2 MiB of it are a preallocated file, so that other programs cannot
-               take them. To *release* the reserve is to shorten that file.
-    priority   How much of the reserve an operation may use, from none (APPEND) to all (FREEING).
-    room       The bytes that an operation of some priority may still take. `space_rules.room` has the formula.
-    claim      The size of a segment or checkpoint that has been granted under the WRITE lock, but is written after that
-               lock is released. It is in the shared page, so that no other process is granted the same bytes.
+2 MiB of the reserve are a preallocated file, so that other programs cannot take them. Releasing the reserve shortens
+that file. `space_rules.room` computes the bytes that an operation of some priority may still take. A segment or
+checkpoint is granted its space under WRITE, but written after that lock is released. So grants are in the shared page,
+where they keep other processes from getting the same bytes.
 
 For example, on a disk with 100 KiB left:
 

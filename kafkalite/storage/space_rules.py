@@ -2,9 +2,6 @@
 
 Freeing space takes space: a record in the journal, pages of the index, and copies of live batches. So an operation
 leaves room for those of a higher `Priority`. Whatever writes a journal, online or offline, uses `segment_limit`.
-
-The *bound* is the setting `max_store_bytes`. The *reserve* is the space that appends must leave. A *claim* is space
-that has been granted for a segment or checkpoint that is not written yet.
 """
 
 from typing import Final, NamedTuple

@@ -1,16 +1,16 @@
-"""Unsealing: what precedes the first write to a store that was closed cleanly.
+"""What precedes the first write to a store that was closed cleanly.
 
-Such a store is *sealed*: its superblock says where the journal ends, and that the index is complete on disk. It stays
-sealed while processes only read it, so that its bytes do not change. But recovery discards whatever follows a seal, and
-trusts a sealed index even after a power failure. So the first process that wants to write does this, under WRITE:
+Its superblock has a clean end, and says that the index is complete on disk. That stays so while processes only read the
+store, so that its bytes do not change. But recovery discards whatever follows a clean end, and trusts the index even
+after a power failure. So the first process that wants to write marks the store as open, under WRITE:
 
-1. If the index was rebuilt, as for a copy of the store, it creates the first segment of a new *era*. That segment does
+1. If the index was rebuilt, as for a copy of the store, it creates the first segment of a new era. That segment does
    not count yet, because it follows the seal.
 2. It durably writes "open" to both slots of the superblock. With only one, damage to that slot would revive the seal.
 3. It moves the index's tail into the new era, if there is one.
 4. It clears `SharedPage.is_sealed`.
 
-After a kill or an error, the page still says "sealed", so the next writer finishes these steps. If no process is left,
+After a kill or an error, the page still has that flag, so the next writer finishes these steps. If no process is left,
 the next one to open the store overwrites the second slot, and rebuilds an index that lacks step 3.
 
 Every write transaction of the index is preceded by `Index.before_write`, which leads here. The accelerator needs no

@@ -4,8 +4,8 @@ A rebuild, a check and a repair pass every batch through `check_batch`, and the 
 All other code trusts the rows of the index. Only fixed limits apply, because a setting may have been lowered since the
 write. Facts, fields, settings and kinds of records that this version does not know are ignored.
 
-A *fact* is a record of the catalog (`storage.catalog`). A *shape* describes the values that are valid
-(`formats.shapes`): a type, a range, a tuple of shapes, a list with the shape of all items, or a predicate.
+A shape describes the values that are valid (`formats.shapes`): a type, a range, a tuple of shapes, a list with the
+shape of all items, or a predicate.
 """
 
 from bisect import bisect_left, insort

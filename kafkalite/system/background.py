@@ -8,7 +8,7 @@ task. Delivery callbacks run in their producer's own thread, so that a slow one 
 callers may start two threads; the second runs nothing until the first has exited. Under gevent the thread is a
 `greenlets.GreenletWorker`.
 
-The *loader*, the process in which uWSGI loads the application, postpones its tasks. It forks at any time, and without
+The process in which uWSGI loads the application (the loader) postpones its tasks. It forks at any time, and without
 Python's hooks, so a child would wait forever for the GIL if another thread had it then.
 """
 

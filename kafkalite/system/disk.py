@@ -1,18 +1,17 @@
 """Files, memory maps and locks, on top of the system calls of `platform.native`.
 
-Every file operation of the engine goes through a function here, and is preceded by a *fault point*: a named place where
-a test can count the operation, make it fail, or kill the process. If set, `on_fault_point` is called with that name
-before each operation that changes anything, and `on_read_fault_point` before each one that only opens, maps or reads a
-file. An exception from either hook is treated as a system error.
+Every file operation of the engine goes through a function here, and is preceded by a fault point. If set,
+`on_fault_point` is called with its name before each operation that changes anything, and `on_read_fault_point` before
+each one that only opens, maps or reads a file. An exception from either hook is treated as a system error.
 
 Whoever made a store's directory may be a stranger, so nothing here opens, creates or removes a file through a symbolic
 link, or writes to one that has a second name. A store's own path may be a link, which `place.resolve` has followed.
 
-btrfs *copies on write*: it writes a block in place only once, after `preallocate`, and puts each later version
-elsewhere. So overwriting needs free space, and without it a write through a map kills the process with SIGBUS. Also,
-btrfs frees an *extent*, the blocks that were allocated or written together, only when none of them is in use anymore.
-So a file may take much more space than `used_bytes` reports. Derived and volatile files avoid both with
-`disable_copy_on_write`. The journal does not, because that would also turn off btrfs's checksums.
+btrfs copies on write: it writes a block in place only once, after `preallocate`, and puts each later version elsewhere.
+So overwriting needs free space, and without it a write through a map kills the process with SIGBUS. Also, btrfs frees
+an *extent*, the blocks that were allocated or written together, only when none of them is in use anymore. So a file may
+take much more space than `used_bytes` reports. Derived and volatile files avoid both with `disable_copy_on_write`. The
+journal does not, because that would also turn off btrfs's checksums.
 """
 
 import contextlib

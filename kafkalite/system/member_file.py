@@ -21,11 +21,10 @@ Each word is written atomically, so SIGKILL leaves it old or new. The member kee
 has ever owned. A reader of a cell checks in the group which member owns the partition now. The file grows and never
 shrinks, so a map of it stays valid.
 
-A *log id* is the number that identifies a partition in the store. The limits exist because processing a record may send
-others. If its offset were committed before those are stored, a crash would lose them.
+The limits exist because processing a record may send others. If its offset were committed before those are stored, a
+crash would lose them.
 
-A static member is *away* while it is closed but keeps its place in the group. WRITE is the store's lock for appends,
-under which groups change.
+Groups change only under WRITE.
 
 Member files are volatile. They survive if all processes are killed, but not a clean close or a power failure.
 """

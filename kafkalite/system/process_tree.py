@@ -1,13 +1,13 @@
-"""Kills a process, the *root*, together with all its descendants.
+"""Kills a process, the root of a tree, together with all its descendants.
 
 A process group cannot do that: a descendant may leave it, and a worker must stay in the group of its pool.
 
     platform    descendants are found by      which misses those that
-    Linux       their parents, and a mark     run as another user; all of them if /proc is not mounted
+    Linux       their parents, and tree mark  run as another user; all of them if /proc is not mounted
     macOS       their parents                 run as another user, or whose parent has exited
     Windows     a job object                  ask to break away from the job, or whose root has exited
 
-The *mark* is a number that identifies the root. It is stored as the soft limit on file locks, which Linux has not
+The *tree mark* is a number that identifies the root. It is stored as the soft limit on file locks, which Linux has not
 enforced since version 2.4, but which every descendant inherits. An environment variable would be lost with `env={}`,
 and invisible in a fork. A root that adopted its orphans would have to reap them, and would lose them in a crash.
 

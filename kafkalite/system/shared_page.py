@@ -1,7 +1,6 @@
 """The shared page `run/page`: a few KiB of volatile memory, mapped by every process that has the store open.
 
-It is little-endian, and has no lock of its own: each field is written atomically, at most eight bytes at a time. A
-*position* is a byte address in the journal. WRITE, FLUSH and SPARE are locks of the store (`system.locks`).
+It is little-endian, and has no lock of its own: each field is written atomically, at most eight bytes at a time.
 
       at  size  field
      128     8  number of successful flushes, as the index counts them
@@ -18,17 +17,17 @@ It is little-endian, and has no lock of its own: each field is written atomicall
      224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
      232     8  retirements: incremented when the processes that have a replica open must stop reading it
      240    16  the state of the index's tables of readers (`storage.index.reader_tables`)
-     256     8  sealed: 1 until the first writer has unsealed the store, under WRITE (`storage.unsealing`)
-     264     8  era due: 1 if unsealing includes a new era
+     256     8  clean end: 1 until the store is marked as open, under WRITE (`storage.unsealing`)
+     264     8  era due: 1 if the first write must begin a new era
      272     8  rebuild steps: incremented while the first process rebuilds the index (`storage.rebuild_progress`)
-     280     8  entries version: a random number, replaced after an entry for wake-ups is created or removed (`wakeup`)
+     280     8  endpoints version: a random number, replaced after an endpoint is created or removed (`wakeup`)
      512   896  the process that last took each lock (128 each, by the lock's number): see `processes`. It is not
                 written atomically, and used only for messages
     1536    25  the signature of the first process's kernel and clock: see `machine`
-    4096  8192  group epochs: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
+    4096  8192  epoch cells: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
-   12288 16384  armed: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
-                from the last one down, by the slots of their epochs
+   12288 16384  wake flags: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
+                from the last one down, by their epoch cells
    28672  2048  the inode of each table of readers (8 each), or 0
    30720 24576  the rest of each table's entry (96 each)
 

@@ -1,15 +1,15 @@
 """Waiting until a log grows, across processes, without polling.
 
-A reader that waits listens on an *entry* of `run/`: a named pipe, or on Windows a file with a UDP port. It sets
-(*arms*) its logs' bytes in the shared page, their *slots*, checks again for records, and sleeps for at most a second.
+A reader that waits listens on an endpoint. It arms its logs' wake flags, checks again for records, and sleeps for at
+most a second.
 
-A process that *publishes* records, making them visible to readers, reads the log's byte. Usually it is 0, and nothing
-else happens. If it is 1, the process clears it and sends the slot to the entries that may wait for it. The order makes
-sure that no wake-up is lost: listen, arm, check on one side; publish, disarm, notify on the other. The one-second limit
-covers writers that are killed in between.
+A process that publishes records reads the log's flag. Usually it is 0, and nothing else happens. If it is 1, the
+process clears it and sends the flag's number to the entries that may wait for it. The order makes sure that no wake-up
+is lost: listen, arm, check on one side; publish, disarm, notify on the other. The one-second limit covers writers that
+are killed in between.
 
-A log's slot is its id modulo the number of slots. A group has a slot too, which announces its changes. It is counted
-from the last slot down, by the group's *epoch slot*, a hash of its name (`shared_page.epoch_slot`).
+The number of a log's flag is its log id modulo the number of slots. A group has a slot too, which announces its
+changes. It is counted from the last slot down, by the group's epoch cell (`shared_page.epoch_slot`).
 
 An entry's name is `PID-RANDOM-FILTER.wake`. The filter is a list of hexadecimal numbers: the first and last slot of
 its logs, a bit for each of these slots modulo 240, and the slots of its group. An event loop's entry has no filter. The
@@ -18,14 +18,15 @@ loop gets every slot, and wakes the tasks that wait for it.
 Containers have the same pids, so the random part makes a name unique, and a pipe is abandoned when it has no reader.
 Only Windows uses the pid. An abandoned entry is removed by the next process that notifies it or opens the store.
 
-Creating an entry costs more than a wake-up, so a wait leaves its entry *idle*, and the next wait with the same filter
+Creating an entry costs more than a wake-up, so a wait leaves its entry idle, and the next wait with the same filter
 takes it. An idle entry belongs to the `Interest` that used it last. It is removed when that is released or garbage
 collected, or the store is closed. It arms nothing, so writers meet it only while they wake another reader of its logs.
 Even that ends: a writer removes a pipe with `MAX_UNREAD_BYTES`, and a reader that finds as many replaces its entry.
 
-Listing `run/` and opening a pipe also cost more than a wake-up. So a writer keeps its *listing*, with some open pipes,
-until the shared page shows that an entry was created or removed. To avoid SIGPIPE, it opens them for reading too. The
-pipe of a killed reader therefore does not look abandoned while a writer keeps it, but it still fills and is removed.
+Listing `run/` and opening a pipe also cost more than a wake-up. So a writer keeps its list of endpoints, with some open
+pipes, until the shared page shows that an entry was created or removed. To avoid SIGPIPE, it opens them for reading
+too. The pipe of a killed reader therefore does not look abandoned while a writer keeps it, but it still fills and is
+removed.
 """
 
 import functools

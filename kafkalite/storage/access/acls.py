@@ -1,7 +1,7 @@
-"""Access control lists of a served store. Each entry is a *fact*: a keyed record of the catalog (`storage.catalog`).
+"""Access control lists of a served store. Each entry is a fact of the catalog (`storage.catalog`).
 
-Entries are keyed by a digest, because a name may exceed the maximum index key size. `server.security.authorizer`
-enforces them.
+Entries are keyed by a digest, because a name may exceed the maximum index key size.
+`network.server.security.authorizer` enforces them.
 
 The first entry also restricts the store: anything that no entry allows is denied. The store stays restricted after the
 last entry is deleted, so that revoking one permission never grants all permissions to everyone.

@@ -1,10 +1,10 @@
-"""Users of a served store. They are *facts*, keyed records of the catalog, so that backups and recovery keep them.
+"""Users of a served store. They are facts of the catalog, so that backups and recovery keep them.
 
 The store keeps no password. As in Kafka, each SCRAM mechanism (RFC 5802) has a random salt, a number of iterations, and
 two keys that are derived from the password. With them a server can check a password, but a client cannot log in with
 them. Kafka and its clients do not normalize passwords (SASLprep), so this module does not.
 
-A user also has an id, which is the catalog's epoch when it was added. A new password keeps the id, but a user that is
+A user also has an id, which is the catalog version when it was added. A new password keeps the id, but a user that is
 deleted and added again gets another one. So a server can tell whether the user of a connection still exists.
 """
 

@@ -1,6 +1,6 @@
 """Changed logs: brings the index up to date for each log that the ledger marks (`storage.index.ledger`).
 
-The ledger is the cleaner's own tables in the index. For each log that it marks as changed, an update does this:
+For each log that is marked as changed, an update does this:
 
     1  deletes the rows of removed batches; if the log's topic was deleted, all its rows
     2  counts the new batches
@@ -9,11 +9,10 @@ The ledger is the cleaner's own tables in the index. For each log that it marks 
 
 Before that, it lowers the maximum timestamps that came from removed records (`timestamps`).
 
-All this happens under the locks CLEANER and WRITE, in *chunks*: transactions of a few rows, because they block appends
+All this happens under the locks CLEANER and WRITE, in chunks: transactions of a few rows, because they block appends
 and need free pages. A log stays marked until it is done, so the next cleaning continues after a kill.
 
-A log's *totals* are its row in the ledger: the offset up to which its batches are counted (`end`), their bytes, and the
-cleaner's progress. To *count* a batch is to add its bytes to these totals and to those of its segment.
+Counting a batch adds its bytes to the totals of its log, and to the live bytes of its segment.
 """
 
 from collections.abc import Iterable, Iterator

@@ -16,7 +16,7 @@ Small batches are merged after a cleaning in the cleaner's own thread, a second 
 that the user asks for (`merging`). In a full store they are merged after phase 4, a segment at a time. At the same
 times, the large batches of topics with a key index are split, unless the store is full (`splitting`).
 
-A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a *sweep*
+A cleaning costs what has changed or expired since the last one, and in an idle store it writes nothing. Only a sweep
 reads a whole table: all groups, offsets, producers or transactional ids. A large table is swept `SWEEPS` times in its
 expiration period, so a row is read about that often after its last use, and expires that much late at most.
 
@@ -27,14 +27,10 @@ In a replicated store the leader's cleaner appends. The followers receive its re
 
 A cleaning that a user asks for may also erase the removed records from the files (`purge`).
 
-A store's *bound* is its `max_store_bytes`. A backup, a check or a replica *retains* the segments that it still has to
-read; to *evict* them is to free them anyway. The *ledger* is the cleaner's own tables in the index.
-
-The lock CLEANER allows one cleaning at a time. WRITE, the lock of all appends, is held only for small transactions.
+A cleaning holds CLEANER throughout, and WRITE only for small transactions.
 
 A cleaning has an `Effort`. A THOROUGH one also compacts, merges and moves batches for a small gain, and deletes the
-*checkpoint*, a copy of the index from which recovery starts. An EVICTING one also evicts. `space.room(priority)` is how
-many more bytes an operation may take: FREEING may use the store's reserve, and APPEND may not.
+checkpoint. An EVICTING one also evicts.
 
 With the topic setting `delete_finished`, records are removed once all groups of the topic have finished them.
 """

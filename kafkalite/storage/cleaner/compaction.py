@@ -2,10 +2,10 @@
 
 A log is read twice. The first pass begins where the last compaction ended: `KeyOffsetMap` learns the offset of each
 key's latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
-consecutive batches into one batch, the *copy*. The copy is appended at the journal's end, and replaces the batches that
-it was made of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a
-reader finds either the batches or their copy. Copies are made in log order. So the latest record of each key exists
-wherever the cleaner is stopped.
+consecutive batches into one copy. The copy is appended at the journal's end, and replaces the batches that it was made
+of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a reader finds
+either the batches or their copy. Copies are made in log order. So the latest record of each key exists wherever the
+cleaner is stopped.
 
 tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
                 in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
@@ -16,7 +16,7 @@ transactions    Compaction ends before the first open transaction. Before that, 
                 librdkafka's position passes that, but not an empty batch, and applications wait for it to reach the
                 high watermark.
 producers       The last batches of a Kafka client's producer stay separate batches, even if they are empty: from them
-                the index knows what the producer sent last. They are called *remembered* batches.
+                the index knows what the producer sent last. They are called remembered batches.
 sizes           Batches are joined up to a size that counts their records uncompressed, and that the topic's
                 `max_message_bytes` limits. Retention looks inside them, so no record outlives it (`retention.expired`).
 readers         Before records are removed, the index records where their replacements are (`index.replacements`).
@@ -28,9 +28,8 @@ undecodable     A batch stays as it is if its bytes are those that were appended
 A copy has the maximum timestamp of its own records. An empty one keeps that of the batches that it replaces, which
 says only when it expires. Because of copies, positions in a log do not always increase with its offsets.
 
-A *row* is a batch's entry in the index, and an *envelope* is its header. To *seal* a payload is to add the header's
-fields and the checksum. The *ledger* is the cleaner's own tables in the index. Its *totals* of a log cover the batches
-before `totals.end`: `size` is their bytes, and `dirty` the bytes that were added since the last compaction.
+A log's totals cover the batches before `totals.end`: `size` is their bytes, and `dirty` the bytes that were added since
+the last compaction.
 """
 
 import contextlib

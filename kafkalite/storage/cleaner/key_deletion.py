@@ -4,11 +4,11 @@ The same commit deletes the key's scheduled records, and appends a tombstone to 
 the copies (`key_index.remove_dropped`), on followers too. The old bytes stay until their segment is freed.
 
 The copies are made, and the scheduled records searched, without a lock, so that no append waits for that. The commit
-holds the cleaner's lock, CLEANER: otherwise a merge in progress would bring the records back. If the cleaner has
-replaced one of the batches meanwhile, the copies are made again, and after a few attempts under that lock.
+holds CLEANER: otherwise a merge in progress would bring the records back. If the cleaner has replaced one of the
+batches meanwhile, the copies are made again, and after a few attempts under that lock.
 
-Records that the key gets meanwhile are included under WRITE, the lock of all appends. Only a *published* batch, one
-that readers can see, may be copied. So an unpublished one makes the commit empty, and it is tried again after a flush.
+Records that the key gets meanwhile are included under WRITE. Only a published batch may be copied. So an unpublished
+one makes the commit empty, and it is tried again after a flush.
 """
 
 import contextlib

@@ -11,10 +11,10 @@ where to continue, and a copy is never merged again. These batches stay as they 
 - damaged ones.
 
 Unless it is forced, merging also leaves the newest batches, and those that retention will remove soon. It runs under
-CLEANER, the lock that allows one cleaning at a time.
+CLEANER.
 
-The *ledger* is the cleaner's own tables in the index. Its *totals* of a log have the offset up to which the cleaner has
-counted the batches (`end`), and how many small ones it has counted since the last merging (`small`).
+A log's totals have the offset up to which the cleaner has counted the batches (`end`), and how many small ones it has
+counted since the last merging (`small`).
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator

@@ -1,6 +1,6 @@
 """Expiration of the producer ids and transactional ids that Kafka clients no longer use.
 
-Idle ids are searched without a lock. Each is checked again when it is removed, under WRITE, the lock of all appends.
+Idle ids are searched without a lock. Each is checked again when it is removed, under WRITE.
 """
 
 from bisect import bisect_right

@@ -1,10 +1,10 @@
-"""The cleaner's scans of the index, above all of *published* batches: those that readers can see.
+"""The cleaner's scans of the index, above all of published batches.
 
 Rows are read in chunks, each in a snapshot of its own, because a long snapshot makes the index grow. No snapshot is
 open while the caller has a row, so it may write in between.
 
-The *ledger* is the cleaner's own tables in the index. `CHANGED` has a row for each log that the cleaner has yet to
-process. `DUE` has the logs in which it will have work, sorted by the time of that work.
+In the ledger, `CHANGED` has a row for each log that the cleaner has yet to process. `DUE` has the logs in which it will
+have work, sorted by the time of that work.
 """
 
 from collections.abc import Iterable, Iterator

@@ -9,13 +9,12 @@ A removal only makes records unreadable. After a forced cleaning, a purge has th
        The other internal logs have no users' records; they are rewritten only to empty such a segment, or one in
        which their own dead frames waste much space
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
-       segments that are off the path, and unfinished copies beside the store. Damaged originals are only reported
+       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are only reported
 
-A *frame* is a batch as the journal stores it; it is *dead* once readers cannot reach it. The *path* is the chain of
-segments that recovery follows. The index and its checkpoints have keys, but never a value or a header.
+The index and its checkpoints have keys, but never a value or a header.
 
 Phases 1 to 4 are ordinary commits, so a purge can be stopped anywhere. The next one does what is left. Phase 4 scans
-without CLEANER, the cleaner's lock, and holds it for one segment at a time, so that appends can make room in between.
+without CLEANER, and holds it for one segment at a time, so that appends can make room in between.
 
 In a replicated store, the leader then appends `["purge"]` to the catalog, with the number of the segment of phase 2,
 which identifies the purge. Each replica that finds it, however much later, frees its own segments and does phase 5.

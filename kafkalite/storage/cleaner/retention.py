@@ -3,8 +3,6 @@
 Two functions over index rows decide that: `expired` for `retention_ms`, and `exceeding` for `retention_bytes`.
 `apply_retention` then raises the log start offsets. `due_ms` says when it will next have something to remove.
 `retention_bytes` counts a log's batches and its key index (`key_index_size`).
-
-A *copy* is a batch that the cleaner has written in place of others, for example by compacting or merging them.
 """
 
 from bisect import bisect_left

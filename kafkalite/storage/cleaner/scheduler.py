@@ -3,7 +3,7 @@
 A cleaning is due `log_retention_check_interval_ms` after the last one of any process. A writer that is too short-lived
 for its timer cleans when it closes the store. The cleaner itself is imported when it first has work.
 
-A topic with its own settings for when to compact is also compacted *early*: in between, at each check. Other topics are
+A topic with its own settings for when to compact is also compacted early: in between, at each check. Other topics are
 not: Kafka leaves their active segment alone for a week, and its users expect to read their recent records.
 """
 

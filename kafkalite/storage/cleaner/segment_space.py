@@ -4,14 +4,6 @@ Retention, compaction and deletions only make batches unreachable. Their bytes s
 only a whole segment at a time. All logs share the segments, so one small batch that is kept forever would keep a large
 segment. This module copies such batches to the journal's end, and then frees their segments.
 
-    live       A batch is live while readers can reach it. The *ledger* counts each segment's live bytes.
-    dead       A segment is dead when it has no live batch.
-    retained   A segment that a backup, a check or a replica still has to read (`storage.copy.retained`). To *evict* it
-               is to free it anyway, as the last resort of a full store. That reader then restarts.
-    state      The last record of each key of an internal log, such as a group's current offsets.
-    path       The chain of segments that recovery follows: each header says where the previous segment ends.
-    published  Readers see everything before this position of the journal. Before the *durable* one, all is on disk.
-
 For example, with segments of 64 MiB, of which the last one is still being written:
 
     segment    1    2    3    4
@@ -22,24 +14,24 @@ For example, with segments of 64 MiB, of which the last one is still being writt
 
 1. Read each segment's live bytes from the ledger (`usage_before`).
 2. Choose the emptiest segments (`worth_moving`), and copy their live batches, which keep their offsets (`relocate`).
-3. If only an internal log keeps segments alive (`worth_rewriting`), append its state again, and raise its log start
+3. If only an internal log keeps segments alive (`worth_rewriting`), append its state rows again, and raise its log start
    offset past the old records (`rewrite`). If another process writes in between, the later record wins. Recovery
    ignores the old records even if their segment still exists, because the segment with a newer one may be gone.
 4. Free the dead segments that are not retained, and that lie wholly before the durable and published positions.
 
-The order within phase 4 makes a crash harmless. It flushes the copies. Then it writes a durable *link* into the header
-of the next segment that stays, so that the path skips the dead ones (`segment.Header.link`). Then it frees their space,
-and last it deletes their rows in the index. If another process's memory map prevents freeing a segment, its row stays,
-and the next cleaning tries again.
+The order within phase 4 makes a crash harmless. It flushes the copies. Then it writes a durable link into the header of
+the next segment that stays, so that the journal path skips the dead ones (`segment.Header.link`). Then it frees their
+space, and last it deletes their rows in the index. If another process's memory map prevents freeing a segment, its row
+stays, and the next cleaning tries again.
 
 Once nothing is left to free, all phases are skipped until a segment ends, the catalog changes, or batches are copied.
 A full store tries harder, with `squeeze_segments` and `merge_segments`.
 
-The ledger is the cleaner's own tables in the index. `SHARES` has the bytes of each log in each segment, and `LIVE`
-their sum by segment, without the internal logs. They reflect appends and removals only after `changed_logs.update`.
+In the ledger, `SHARES` has the bytes of each log in each segment, and `LIVE` their sum by segment, without the internal
+logs. They reflect appends and removals only after `changed_logs.update`.
 
-A commit calls its `decide` function under the lock of all appends, perhaps more than once, and appends what that
-returns. `Priority.FREEING` lets it use the reserve of a full store. With `waits=False`, it does not wait for a flush.
+A commit calls its `decide` function under WRITE, perhaps more than once, and appends what that returns.
+`Priority.FREEING` lets it use the reserve of a full store. With `waits=False`, it does not wait for a flush.
 """
 
 import contextlib

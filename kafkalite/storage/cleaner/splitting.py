@@ -8,7 +8,7 @@ large ones are those from before it had its key index, and those that a repartit
 - the last batches of each producer, from which the index knows what it has sent;
 - damaged ones.
 
-Splitting runs under CLEANER, the lock that allows one cleaning at a time.
+Splitting runs under CLEANER.
 """
 
 from collections.abc import Callable, Collection, Iterator

@@ -1,14 +1,14 @@
 """Backup: copy a complete store as of one moment, while any number of processes write.
 
-The moment is one snapshot of the index. Everything that readers could see before the call lies before its *tail*, the
-journal's end. The journal up to the tail consists of complete commits and is never overwritten; later appends come
-after it. So writers need not wait:
+The moment is one snapshot of the index. Everything that readers could see before the call lies before its tail. The
+journal up to the tail consists of complete commits and is never overwritten; later appends come after it. So writers
+need not wait:
 
     1  LMDB copies and compacts the index of that snapshot
     2  the kernel copies the segments, each up to its end; after the tail come zeros again
     3  frames that the source had not flushed yet are verified one by one: if a flush fails meanwhile, the page cache
        may drop them
-    4  the index gets its positions, then the superblock is written: sealed at the tail, with *these* files' inodes
+    4  the index gets its positions, then the superblock is written: with a clean end at the tail, and the new inodes
     5  everything is flushed, renamed without replacing anything, and the directory is flushed
 
 Phases 1 to 4 happen in NAME-unfinished/ next to the target, which is not a store until its superblock exists. A lock in
@@ -16,17 +16,14 @@ it shows that a backup is still running. After a killed backup, the next one to 
 an error the backup itself removes it. In a single-file backup the index is renamed just before the file. After a kill
 in between, only an index without a store is left, which the next creation or backup replaces.
 
-*The backup keeps the store's id.* The id is in each segment's header, whose checksum seeds the chain of all frames.
-With another id every frame would need another hash, and the copy would not have the original bytes. The superblock
-still detects a stale index next to a restored file. It names journal and index by device and inode. A sealed index is
-trusted only if it ends at the seal's tail *and* chain, and the chain covers all history. Later segments of the source,
+The backup keeps the store's id. The id is in each segment's header, whose checksum seeds the chain of all frames. With
+another id every frame would need another hash, and the copy would not have the original bytes. The superblock still
+detects a stale index next to a restored file. It names journal and index by device and inode. The index is trusted only
+if both its tail and its chain match the clean end, and the chain covers all history. Later segments of the source,
 mixed into a restored directory, come after the seal and do not count.
 
 The copy is not checked further: use `check` on the backup. The cleaner continues meanwhile, but keeps the segments
 that are still to be copied (`retained`).
-
-A *sealed* store is one that was closed cleanly: its superblock says where the journal ends. A *frame* holds one batch,
-and its *chain* is a checksum that also covers the frames before it.
 """
 
 import contextlib

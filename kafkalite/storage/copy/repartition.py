@@ -5,10 +5,9 @@
     3  copy the records, the key index and the scheduled records
     4  in one commit, give the name to the new topic, and move each group to the end of the new partitions
 
-A *log* is the batches of one partition. Until phase 4, no topic has the new logs. To everything else they are the logs
-of a deleted topic: invisible, and freed by the cleaner. The delay timer likewise drops their scheduled records. After
-phase 4 the same holds for the old logs. So an interrupted repartition needs no recovery. In return, nothing may clean
-the store between phases 2 and 4.
+Until phase 4, no topic has the new logs. To everything else they are the logs of a deleted topic: invisible, and freed
+by the cleaner. The delay timer likewise drops their scheduled records. After phase 4 the same holds for the old logs.
+So an interrupted repartition needs no recovery. In return, nothing may clean the store between phases 2 and 4.
 
 A key can have records in several old partitions. They are merged in `_Order`.
 """

@@ -1,18 +1,15 @@
-"""Retained segments: how a copy or a scan reads the journal while the cleaner runs.
+"""Retained segments: how a backup, a check or a replica reads the journal while the cleaner runs.
 
-The journal's *path* is the sequence of the segments that count, in which each header names the segment before it. Its
-*tail* is the position at which it ends.
+Such a reader shares the locks of the segments that it still needs (`system.locks`), which end with its process. The
+cleaner frees a segment under its exclusive lock, and leaves one that it cannot lock for a later cleaning. A continuous
+backup needs segments even while its process is dead, so it names them in a file (`upload_state`).
 
-A copy shares the locks of the segments that it still needs (`system.locks`), which end with its process. The cleaner
-frees a segment under its exclusive lock, and leaves one that it cannot lock for a later cleaning. A continuous backup
-needs segments even while its process is dead, so it names them in a file (`upload_state`).
+If an append finds no room otherwise, the cleaner evicts retained segments. It takes a segment off the journal path
+before it changes any of its bytes. So what a reader has read is valid if the segment is on the path afterward
+(`RetainedJournal.verify`). Otherwise the reader restarts.
 
-If an append finds no room otherwise, the cleaner *evicts*: it frees retained segments too. It takes a segment off the
-journal's path before it changes any of its bytes. So what a copy has read is valid if the segment is on the path
-afterward (`RetainedJournal.verify`). Otherwise the copy restarts.
-
-Freeing a segment writes a link into the next header. A copy has the freed segment and needs it, so it takes all headers
-from its snapshot, and only the frames from the files.
+Freeing a segment writes a link into the next header. The reader has the freed segment and needs it, so it takes all
+headers from its snapshot, and only the frames from the files.
 """
 
 import contextlib

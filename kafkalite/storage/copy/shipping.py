@@ -5,9 +5,6 @@ with its position. The index is not shipped. A restore derives it, which verifie
 
 No lock is held while pieces are read, because an upload can take any time. `storage.journal.upload_state` asks the
 cleaner to keep the segments. If it frees one anyway, reading raises `CorruptRecordError`.
-
-A rebuild or a new leader begins an *era*. A *link* in a segment's header skips segments that were freed. A *frame*
-holds one batch, and its *chain* is a checksum that also covers the frames before it.
 """
 
 import contextlib

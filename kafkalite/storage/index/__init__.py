@@ -1,1 +1,28 @@
-"""The LMDB index that is derived from the journal: its tables, its memory map, and its checkpoints."""
+"""The LMDB index that is derived from the journal: its tables, its memory map, and its checkpoints.
+
+Modules:
+
+    index          the tables, and transactions on them
+    producers      the state of idempotent producers
+    key_index      the offsets of each key's records
+    secondary      secondary indexes and sums
+    ledger         the cleaner's tables
+    replacements   the replacement hints
+    stale_rows     which rows have no effect anymore
+
+    checkpoint     takes and loads checkpoints
+    key_recovery   completes the key index after a rebuild
+
+    index_map      grows LMDB's memory map
+    reader_table   one of LMDB's lock files
+    reader_tables  connects the lock files of several containers
+    environment    replaces LMDB's locks where they are named semaphores
+
+Terms:
+
+    *slot*      The place of one read transaction in LMDB's table of readers.
+    *stand-in*  The first slot of such a table, which represents the readers of all other tables.
+
+Row, checkpoint, ledger, key token, key entry and the terms for the journal are from `storage`. WRITE and the shared
+page are from `system`.
+"""

@@ -20,12 +20,12 @@ frames after it. The cleaner need not update a checkpoint or retain segments, be
 it did. If it has freed the segment with that commit, origin and era prove instead that the checkpoint belongs to this
 journal: a copy of a store has another inode, and a restored one begins another era.
 
-A rebuild because the index was deleted, or is not the sealed one, removes the checkpoint: that index may already have
-been wrong when it was copied.
+A rebuild because the index was deleted, or is not the one that the store was closed with, removes the checkpoint: that
+index may already have been wrong when it was copied.
 
-Checkpoints are spaced by the *work* that recovery would have, which every commit adds to `Positions.work`. Its unit is
-the time to put one record into a key index, 4 to 10 µs. The larger the index, the more work may accumulate, because
-otherwise the cost of checkpoints per record would grow with the store.
+Checkpoints are spaced by the recovery work that every commit adds to `Positions.work`. Its unit is the time to put one
+record into a key index, 4 to 10 µs. The larger the index, the more work may accumulate, because otherwise the cost of
+checkpoints per record would grow with the store.
 
 The copy does not hold `Index.reading`, which would block this process's flushes. Closing the index and resizing its map
 must not happen during an open transaction, so they also acquire `Index.copying`, after `reading`.

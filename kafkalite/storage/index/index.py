@@ -1,10 +1,5 @@
 """The index: one LMDB tree, derived from the journal, from which every lookup starts.
 
-A *log* is the batches of one partition, or of internal data: log 0 is the catalog of topics and settings. A *position*
-is a byte address in the journal, and a *frame* is a batch there with its checksums. Readers see the batches before the
-*published* position. A *copy* is a batch that the cleaner has appended to replace others, with the same offsets. WRITE
-is the lock between processes that is held for every write transaction.
-
 A key's first byte is its table; all else is big-endian. One tree, because each further tree costs a commit two more
 pages (1 µs of 3). LMDB commits are not flushed: after a power cut the index is discarded and rebuilt.
 
@@ -45,12 +40,10 @@ deleted unopened.
 
 No read transaction may span a `yield`: LMDB cannot reuse a page that a reader may still see, so one stuck reader makes
 the index grow by tens of KB per commit. A process can still be killed or stopped inside one. So write transactions
-periodically remove dead readers, and if a stopped process pins too much of a growing index, appends wait for it, and
-their error names it.
+periodically remove dead readers, and if a stopped process (as by Ctrl-Z) pins too much of a growing index, appends wait
+for it, and their error names it.
 
 `reader_tables` keeps track of the read transactions of all processes, in any container.
-
-The *shared page* is memory that all processes map. A process is *stopped* while it is suspended, as by Ctrl-Z.
 """
 
 import contextlib

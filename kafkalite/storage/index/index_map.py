@@ -5,8 +5,8 @@ whose map has become too small fails with `MapResizedError`. Nothing is committe
 repeats the transaction.
 
 Other writers wait during each repetition, and the size of a transaction is not known in advance. So where a longer map
-costs nothing but address space, a map that grows also gets *headroom*, and one repetition is enough. A store
-whose journal grows gets it in advance (`Index.prepare_for_growth`), which usually saves that one too.
+costs nothing but address space, a map that grows also gets headroom, and one repetition is enough. A store whose
+journal grows gets it in advance (`Index.prepare_for_growth`), which usually saves that one too.
 
 On Windows, LMDB sets the file's length to that of the map. A shorter map than another process's would fail, or cut off
 that process's pages. So a map is never shorter than the file, and processes measure and map the file under a lock on

@@ -1,18 +1,18 @@
 """The key index: the offsets of each key's records, for topics with the setting `key_index`.
 
-The commit that appends a record adds an *entry* to the row of its key: the record's offset (8, signed), or -1 - offset
+The commit that appends a record adds a key entry to the row of its key: the record's offset (8, signed), or -1 - offset
 if the record has no value (a tombstone). When that row is full, all entries but the last move to a second table.
 
     table     key after the first byte                                     value
     KEYS      log id (4), token                                            the key's last entries, oldest first
     HISTORY   log id (4), length of the token (2), token, an offset (8)    earlier entries, up to that offset
 
-A key's *token* is the key itself. For a key longer than `MAX_KEY_BYTES`, it is the key's first bytes and then its
-digest: BLAKE2b with 256 bits, which has no known collisions, so none are handled. In this module, a `row` of type
-`bytes` is the key of a row in `KEYS` (`row_key`), and a `value` is the packed entries of a row.
+For a key longer than `MAX_KEY_BYTES`, the key token is the key's first bytes and then its digest: BLAKE2b with 256
+bits, which has no known collisions, so none are handled. In this module, a `row` of type `bytes` is the key of a row in
+`KEYS` (`row_key`), and a `value` is the packed entries of a row.
 
 Entries are offsets, not journal positions, so moving or merging batches changes none. If the cleaner replaces batches
-by a *copy* that lacks some records, their entries are removed (`remove_dropped`). An entry has no effect when it lies
+by a copy that lacks some records, their entries are removed (`remove_dropped`). An entry has no effect when it lies
 before the log start offset, or when the topic no longer has a key index. The cleaner deletes the rows that have only
 such entries (`cleaner.changed_logs`).
 """

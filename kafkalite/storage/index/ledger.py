@@ -9,9 +9,6 @@
     18 live      segment (4)                            the sum of its shares, without those of internal logs (8)
     19 memos     a name                                 msgpack: what a phase of the last cleaning has found
 
-A *share* is the part of a journal segment that one log occupies. A *frame* is a batch as the journal stores it. A
-*copy* is a batch that the cleaner has appended to replace others, with the same offsets.
-
 An append only marks its log as changed, and only if it is not marked yet. The cleaner counts the new batches later, and
 removes the mark (`cleaner.changed_logs`). So two things hold after every transaction, and `check` verifies them:
 

@@ -1,6 +1,6 @@
 """The state of idempotent producers in a log (KIP-98): the same rules at an append, on a follower and at a rebuild.
 
-A *marker* is the control batch that ends a transaction. One that *fences* also begins the producer's next epoch.
+A marker that fences a producer also begins its next epoch.
 """
 
 from operator import itemgetter

@@ -1,6 +1,6 @@
 """One table of readers: an LMDB lock file, as kafkalite reads and writes it. `reader_tables` says why it has to.
 
-The file has a header, and then a *slot* for each read transaction. The fields are machine words:
+The file has a header, and then a slot for each read transaction. The fields are machine words:
 
     header   LMDB's own fields and mutexes, and among them:
              committed   the number of the last committed transaction, at which new read transactions start
@@ -14,8 +14,8 @@ The size of a mutex depends on the C library and the processor. So whoever creat
 
 Bytes of the file are locked to show who is alive: byte 0 by all users of the table, and the byte at its pid by each.
 
-The first slot is the *stand-in* for the readers of all other tables. It has a pid that no process can have, and all
-users of the table lock that byte, so LMDB neither hands out the slot nor clears it.
+The first slot is the stand-in. It has a pid that no process can have, and all users of the table lock that byte, so
+LMDB neither hands out the slot nor clears it.
 """
 
 from collections.abc import Iterator

@@ -1,15 +1,14 @@
 """Where the replacements of the records that compaction has removed are, for readers that it overtakes (`catch_up`).
 
 A reader at an offset needs to know how far to read so that it gets a replacement for each record that was removed there
-or later. The answer only falls as the offset rises, so a log's totals store it as a few *spans*:
+or later. The answer only falls as the offset rises, so a log's totals store it as a few replacement hints:
 
     [(40, 900), (700, 750)]     read to 900 from an offset up to 40, and to 750 from an offset up to 700
 
 A span is stored before its records are removed. An answer may be too high, but never too low. So a follower and a
 rebuild, which do not know why a record is missing, assume that its replacement is the last record of the log.
 
-A record's *replacement* is the later record with the same key. A log's *totals* are its row in the cleaner's part of
-the index (`ledger`).
+A record is replaced by a later record with the same key.
 """
 
 from collections.abc import Iterable, Sequence

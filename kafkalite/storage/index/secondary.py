@@ -1,4 +1,4 @@
-"""Secondary indexes and totals: the answers that would otherwise need a scan of the catalog or of an internal log.
+"""Secondary indexes and sums: the answers that would otherwise need a scan of the catalog or of an internal log.
 
 Each primary row contributes amounts to some secondary rows. A secondary row has their sum (8 bytes), and exists while
 that is not zero. Most are counted once, and only their keys matter.
@@ -7,7 +7,7 @@ that is not zero. Most are counted once, and only their keys matter.
     TOPIC_COUNT                                               1 for each topic
     PARTITION_COUNT                                           its partitions
     TOPIC_BY_ID         topic id, name
-    TOPIC_BY_LOG        last log id of an extent (4), name
+    TOPIC_BY_LOG        last log id of a log range (4), name
     TOPIC_BY_SPELLING   name as `folded`, NUL, name
     CONFIGURED_GROUPS                                         1 for each group that has settings
     OPEN_TRANSACTIONS   record key
@@ -18,8 +18,8 @@ that is not zero. Most are counted once, and only their keys matter.
     QUEUES_BY_DUE       first due time (8), queue             the time is 0 if the queue's topic was deleted
     STATE_BYTES                                               the size of each row's record, in logs 1 to 4 (`space`)
 
-A *queue* is the scheduled records of one topic. It is named by the start of their keys: "s", the topic's name, NUL and
-the topic's id (`storage.delayed`). An *extent* is a range of log ids that belongs to a topic.
+The scheduled records of one topic form a queue, which is named by the start of their keys: "s", the topic's name, NUL
+and the topic's id (`storage.delayed`).
 
 `write` keeps them current, in the transaction that changes the primary rows. A recovery calls `rebuild` instead, so
 `check` compares the results of both.

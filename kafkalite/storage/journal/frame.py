@@ -14,7 +14,7 @@ A frame starts at a multiple of 8 bytes and holds a record batch, or nothing. Bi
     32     8  chain       XXH3 of bytes 0 to 32, the batch's first 21 bytes, its digest (8) and the frame's position (8)
     40        the batch
 
-A *position* is one 64-bit number: the segment's number in the high half, the byte within it in the low half. The chain
+A position is one 64-bit number: the segment's number in the high half, the byte within it in the low half. The chain
 covers the frame's position. So a frame that was copied to another position, or bytes inside a value that look like a
 frame, never pass the check. The chain also covers the predecessor's chain, so chained frames are in order and complete.
 Every frame names both chains, so a damaged frame does not hide the ones after it. (A chain made only of running state

@@ -1,9 +1,5 @@
 """The journal: frames written at positions, read back from read-only maps, flushed, rolled, scanned.
 
-A *frame* holds one record batch. Its *chain* is a checksum that also covers the chain of the frame before. A *position*
-is a segment's number and a byte within it. To *roll* is to begin the next segment. WRITE and SPARE are the store's
-locks for appending, and for preparing or removing segments.
-
 The journal knows nothing of offsets or the index. A segment is opened and mapped when it is first used. A map is never
 grown, and a segment in use is never truncated. Before a read, the file's size is checked: a process that touches a map
 beyond its file's end is killed.
@@ -21,7 +17,7 @@ Threads share the open segments without a lock. A thread that uses a descriptor 
 the journal drops it. That is the purpose of the variables named `_keep_open`.
 
 A header names the end of the segment before it, its `predecessor`. If the cleaner has freed that segment, the header
-also has a *link* to the end of the last one that remains. `Header.previous` is the link, or else the predecessor.
+also has a link to the end of the last one that remains. `Header.previous` is the link, or else the predecessor.
 """
 
 import sys

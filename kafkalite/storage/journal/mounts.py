@@ -3,9 +3,9 @@
 An overlay copies a file on its first write. A mount of the store's file alone hides the files next to it.
 
 A FUSE mount, such as mergerfs or bindfs, shows the same files with separate locks and memory maps. So whoever gets sole
-access to a store creates a *claim*: an empty file in the index directory whose name identifies the mount. Then it looks
-for the claims of other mounts. Of two that begin at the same moment, at least one sees the other, and is refused. All
-paths without FUSE count as one mount, so they never refuse each other.
+access to a store creates a mount record. Then it looks for the claims of other mounts. Of two that begin at the same
+moment, at least one sees the other, and is refused. All paths without FUSE count as one mount, so they never refuse
+each other.
 
 A user may delete the index directory with its claim. Then only an open superblock still names the mount.
 """

@@ -12,8 +12,8 @@ data/mount-ID                      shop.klite-index/mount-ID
 data/run/                          shop.klite-index/run/
                                    shop.klite-index/.gitignore
 
-The *index directory* has everything that is derived or volatile, under the same names in both layouts. That of a single
-file never has the only copy of a record, so a user may delete it (`storage.journal.index_directory`).
+The files of the index directory have the same names in both layouts. The index directory of a single file never has the
+only copy of a record, so a user may delete it (`storage.journal.index_directory`).
 
 `Place` also names everything that kafkalite can leave beside a store; docs/format.md has the table. Whatever can hold
 records belongs in `unfinished_copies` or `damaged_originals`, or a purge would miss it.

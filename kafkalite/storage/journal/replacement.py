@@ -11,8 +11,8 @@ Any process that finds an intent file waits for its lock, and finishes the work.
 Otherwise phase 2 has not happened, or phase 3 has. So it never displaces a store, whatever a user has put there.
 
 Windows cannot rename a directory with an open file, so the store's own locks are released before phase 2, and the
-intent file excludes other processes instead. It is created under RECOVER, the lock for opening and closing the store,
-and whoever acquires RECOVER checks `is_current`.
+intent file excludes other processes instead. It is created under RECOVER, and whoever acquires RECOVER checks
+`is_current`.
 """
 
 import contextlib

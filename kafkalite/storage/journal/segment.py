@@ -18,12 +18,8 @@ The journal is cut into segments, numbered from 1 and never renumbered. A segmen
 and frames follow at 96. The next segment is prepared ahead, filled with zeros, so a roll only writes. A removed segment
 leaves nothing behind: its successor's link leads past it.
 
-A *position* is a segment's number and a byte within it. A *chain* is a frame's checksum, which covers the chain before
-it. A new *era* begins with each rebuild, or with each new leader of a replicated store. A *roll* begins the next
-segment. SPARE is the store's lock for preparing and removing segments.
-
 In a directory a segment is the file NUMBER.segment (20 digits). In a single file, segments are ranges in any order. A
-range without a segment has a *placeholder*: a header with the magic b"klvacant", and number 0 if the range is free, or
+range without a segment has a placeholder: a header with the magic b"klvacant", and number 0 if the range is free, or
 the number of the segment that is prepared there. So a walk leads from header to header, and never reads a value that
 could imitate one. If damage makes it search, it finds no old value either: a range is durably zeroed before it is free.
 

@@ -6,7 +6,7 @@ with the higher generation wins, so after a torn write the other slot is used. B
     at    size  field
        0     8  magic             b"kafkalit"
        8     2  format version    2; any other is refused
-      10     1  state             1 open, 2 sealed (closed cleanly), 3 failed (a failed flush could not be rewritten)
+      10     1  state             1 open, 2 closed cleanly, 3 failed (a failed flush could not be rewritten)
       11     5  zero
       16     8  generation        raised with each write; the slot is generation mod 2
       24    16  store id          random, repeated in every segment's header

@@ -12,7 +12,7 @@ to the index (`Place.upload_state`), which outlives it. Big-endian:
     48     8  checksum    XXH3 of bytes 0 to 48
 
 The file is overwritten in place, and never flushed. Nothing relies on it: an uploader that finds a segment missing
-begins a new *generation* of the backup, with a complete snapshot.
+begins a new backup generation, with a complete snapshot.
 """
 
 from collections.abc import Iterator, Mapping

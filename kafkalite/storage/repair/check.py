@@ -3,16 +3,14 @@
 It verifies invariants 1 to 3 of docs/reading-the-source.md: published data is intact, offsets are dense, and the index
 follows from the journal. It reads the journal from end to end, derives the tables again into a temporary index, and
 compares both row by row. Offsets without a batch must be known as lost: a repair leaves the record `["lost", log]` in
-log 0, the catalog. A *log* is the batches of one partition.
+log 0, the catalog.
 
 Other processes continue, and so does the cleaner. The check compares a temporary copy of the index, because a long
 snapshot would make the store's index grow, and retains the segments of that moment (`storage.copy.retained`).
 
 `check_journal` does the same for a closed store, without its index, as a rebuild would read it.
 
-A *frame* is a batch as the journal stores it. The *path* is the sequence of the segments that make up the journal. A
-row is *stale* if it describes removed records or a deleted topic, and the cleaner has not deleted it yet. A parameter
-named `environment` is the store's own index, or a copy of it.
+A parameter named `environment` is the store's own index, or a copy of it.
 """
 
 import contextlib

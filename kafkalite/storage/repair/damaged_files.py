@@ -1,13 +1,13 @@
-"""The files of a damaged store: where its segments are, and which of them form its path.
+"""The files of a damaged store: where its segments are, and which of them form its journal path.
 
-Any file may be damaged: a superblock may be missing, a header broken, a file truncated. A *headless* segment, one with
-a damaged header, is still found. In a directory its file's name has the number. In a single file the frames reveal it,
-since a frame's checksum, its *chain*, covers its position: the search tries all bytes at which the segment may start,
-and the likely numbers, until a chain matches.
+Any file may be damaged: a superblock may be missing, a header broken, a file truncated. A headless segment is still
+found. In a directory its file's name has the number. In a single file the frames reveal it, since a frame's chain
+covers its position: the search tries all bytes at which the segment may start, and the likely numbers, until a chain
+matches.
 
-The *path* is the sequence of the segments that count. It leads from the newest segment to the predecessor that each
-header names. If a header is damaged or the predecessor is missing, the path continues with the next older segment. In
-a *sealed* store, one that was closed cleanly, the superblock says where the journal ends.
+The journal path leads from the newest segment to the predecessor that each header names. If a header is damaged or the
+predecessor is missing, the path continues with the next older segment. If the superblock has a clean end, the journal
+ends there.
 """
 
 from collections import Counter

@@ -1,10 +1,10 @@
 """Outcomes of transactions whose markers are lost: how a repaired store treats their records.
 
 The end of a Kafka client's transaction is one commit: a marker for each of its partitions, and the state of its
-transactional id. Damage may destroy a marker and leave the records before it. Readers would wait there forever, or
-mistake the marker of the producer's next transaction for theirs.
+transactional id, which is a record of log 2. Damage may destroy a marker and leave the records before it. Readers would
+wait there forever, or mistake the marker of the producer's next transaction for theirs.
 
-So a batch is in doubt if offsets are lost between it and its producer's next marker. The evidence, in order:
+So a batch's outcome is unknown if offsets are lost between it and its producer's next marker. The evidence, in order:
 
 header    A damaged batch's header can show that it was no marker, or whose marker it was, and of which type.
 epoch     If a commit bumped the producer's epoch (KIP-890), that epoch had no other transaction.
@@ -13,10 +13,6 @@ order     This reads all commits in order, and numbers each producer's transacti
           two states are missing, they may have been an end and a beginning, so the number proves nothing.
 
 Without evidence, a transaction is aborted. One that is still open stays open: its client, or its timeout, ends it.
-
-A *log* is the batches of one partition. A *filler* is an empty batch that a repair puts in place of lost offsets. A
-*copy* is a batch that the cleaner has appended again, with its original offsets. A *state* is a record of the internal
-log that tracks the transactional ids.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -14,9 +14,8 @@ on any open. Otherwise it writes what `salvage` finds into a new store:
 After a kill, the next process finds the original store, or the repaired one with the original next to it. The next
 repair removes an unused NAME.replacing.
 
-The new journal continues the old one's segment numbers. Its *era*, which counts rebuilds and is the leader epoch, is
-one higher. So no position and no leader epoch is used twice. It is *sealed*, like a store that was closed cleanly: its
-superblock says where it ends.
+The new journal continues the old one's segment numbers. Its era is one higher. So no position and no leader epoch is
+used twice. Its superblock has a clean end.
 """
 
 import contextlib

@@ -1,16 +1,12 @@
 """Salvage: find the intact and the lost records of a damaged journal, without changing any file.
 
-A *frame* holds one batch of a *log*, which is a partition. Its *chain* is a checksum that also covers the chain of the
-frame before. Log 0 is the catalog, whose records are called *facts*. A store that was closed cleanly is *sealed*: its
-superblock says where the journal ends. A rebuild or a new leader begins an *era*, whose number is the leader epoch.
-
 Every frame can be checked alone, so damage to one hides no other: the search continues at the next multiple of 8. The
 rules for what counts are those of a recovery, but damage does not stop it:
 
 path      The newest segment, and from each header the predecessor that it names. If a header is damaged or a segment
           is missing, the next older segment follows. In a sealed store, segments newer than the seal do not count. In
           others, a header does not count if the end that it names was overwritten.
-extent    A segment's frames count up to the end that the next header, or the seal, names. If no end is known, they
+end       A segment's frames count up to the end that the next header, or the seal, names. If no end is known, they
           count up to the last position that any frame states as durable. After that, they count only in an unbroken
           chain: the rest is a torn tail, which was never acknowledged as durable. If the superblock is missing, or a
           damaged slot may have been a seal, it is not known how the store was left, and every frame counts.
@@ -24,16 +20,12 @@ Lost records show as a gap in a log's offsets, if a later batch of the log is fo
 reads the headers within the damage. It trusts a header if its length leads to the next header or to the damage's end,
 and its offsets are the log's next ones.
 
-A *filler* stands in for lost offsets: a batch without records, whose last offset delta covers them, as Kafka's
-compaction leaves one. So a log has no gaps, readers skip the filler, and no offset is assigned again. The fact
-`["lost", log]` of log 0, with `[[first, end], …]`, records the loss. These facts are the last commit of the repaired
-journal.
+A filler's last offset delta covers the lost offsets, as when Kafka's compaction leaves an empty batch. So a log has no
+gaps, readers skip the filler, and no offset is assigned again. The fact `["lost", log]` of log 0, with `[[first, end],
+…]`, records the loss. These facts are the last commit of the repaired journal.
 
 A marker of a Kafka client's transaction may be lost while the records before it survive. `lost_outcomes` finds such
 batches. If they were committed, they become plain ones. If not, they lose their records.
-
-An *envelope* is a batch's header. A `SealedBatch` has nothing to do with a sealed store: it is an encoded batch with
-its checksum, ready to be appended. `sealed` wraps stored bytes as one, and `seal` makes one with new header fields.
 """
 
 import contextlib

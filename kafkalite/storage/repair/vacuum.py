@@ -1,7 +1,5 @@
 """Vacuum: purge a closed store (`storage.cleaner.purge`), shrink it if it is a single file, and rebuild its index.
 
-A *purge* erases the bytes of all removed records, by moving the live batches out of their segments and freeing those.
-
 A single file reuses the ranges of freed segments, but never gets shorter. A vacuum writes what was not removed into a
 new file next to the store, as a repair does, and reads it back. If that file is shorter, it replaces the old
 one (`storage.journal.replacement`), which is then removed. After a kill, the next process finds one of the two in

@@ -1,24 +1,19 @@
 """Follower: the journal of a follower replica, and the index that follows it.
 
 The index ends where the journal is published. The journal may continue past that point, with commits that this replica
-has acknowledged and that may still be truncated. These are the *tail*, in memory as a list of parts: frames, and
+has acknowledged and that may still be truncated. These are the *unpublished suffix*, in memory as a list of frames and
 headers of new segments.
 
     append    takes bytes of the leader's journal, checks that they follow, and flushes them
     publish   writes the rows of the index for what all in-sync replicas have
-    cut       removes the end of the tail that another leader does not have
+    cut       removes the end of the suffix that another leader does not have
     begin     starts this replica's first segment as leader
 
 The caller calls one of them at a time. Other processes read concurrently.
 
-A *frame* is one batch in the journal, and its *chain* is the running checksum that ties it to the frame before it. What
-is *published* is visible to readers. The *spare* is the segment after the one in which the index ends. SPARE and WRITE
-are the locks, across processes, for preparing segments and for changing the index.
-
 `Allocator.announce` records the spare's size in the index, or with 0 that none is prepared. It ignores any other
-segment. The *ledger* is the part of the index that tells the cleaner which logs have changed, and which bytes are live.
-An `Envelope` is a batch's parsed header. A *sealed* batch is the form in which a producer passes a batch to a commit.
-The key index and the producers' states are computed by the same code as in a commit, so they need that form.
+segment. The key index and the producers' states are computed by the same code as in a commit, so they need sealed
+batches.
 """
 
 from collections import deque

@@ -1,9 +1,8 @@
 """Waiting in a loop until a log grows: the loop watches the wake-up pipe, and no thread waits.
 
 All tasks of a loop that wait for one store share a pipe. The last one to stop waiting leaves it idle, as a blocking
-reader does. A wake-up names the *slots* of the logs that grew, and only the tasks that wait for one of them check
-again. A slot is the log's byte in the shared page, which a reader sets (*arms*) to request a wake-up. `system.wakeup`
-has the details.
+reader does. A wake-up names the wake flags of the logs that grew, and only the tasks that wait for one of them check
+again. `system.wakeup` has the details.
 
 A writer may be killed before it notifies anyone, so each task also checks once a second. A server has too many for
 that. Instead, its watcher reads once a second which logs have changed.
