@@ -56,13 +56,13 @@ def extend_run(
 # A column that is nil is None.
 def unpack_columns(payload: bytes | memoryview, count: int, base_timestamp: int, /) -> tuple[Any, ...] | None: ...
 
-# `table._find`, if the catalog has this epoch and the records are published. Returns their locations, the start and the
-# end of the rest, and the journal's tail if that is not published, or else 0. With `is_all`, the search also covers
+# `table._find`, if the catalog has this version and the records are published. Returns their locations, the start and
+# the end of the rest, and the journal's tail if that is not published, or else 0. With `is_all`, the search also covers
 # records that are not published, and declines if it finds one.
 def find_key(
     transaction: object,
     flush_words: memoryview,
-    epoch: int,
+    catalog_version: int,
     log_id: int,
     token: bytes,
     start: int | None,
@@ -96,7 +96,7 @@ def read_key(
 def get_record(
     transaction: object,
     flush_words: memoryview,
-    epoch: int,
+    catalog_version: int,
     log_id: int,
     token: bytes,
     journal: object,
@@ -137,7 +137,7 @@ def append_record(
 # `append_atomically`. It sets `offsets` and `is_done` of `operation` as a commit does, even if it then raises.
 def append_records(engine: object, operation: object, writes: tuple[object, ...], timeout: float, /) -> bool | None: ...
 
-# Takes the FLUSH lock if it is free, and flushes as `Flusher._lead` does. `fixed` is `Committer.fixed`.
+# Takes the FLUSH lock if it is free, and flushes as `Flusher._flush_for_all` does. `fixed` is `Committer.fixed`.
 def flush(fixed: tuple[object, ...], flusher: object, end: int, deadline: object, /) -> bool | None: ...
 
 # `Index.visible_positions` as a row, given the index's row and `SharedPage.flush_words`.

@@ -14,11 +14,11 @@
  * changed since the state was read, because the topic may have been altered or deleted. */
 static bool check_topic(Commit *commit, PyObject *topic, bool *has_key_index)
 {
-    int64_t epoch;
-    if (!get_integer(commit, topic, NAME(TopicState, epoch), &epoch)) {
+    int64_t catalog_version;
+    if (!get_integer(commit, topic, NAME(TopicState, epoch), &catalog_version)) {
         return false;
     }
-    if ((uint64_t)epoch != load64(commit->positions + POSITIONS_AT_CATALOG)) {
+    if ((uint64_t)catalog_version != load64(commit->positions + POSITIONS_AT_CATALOG)) {
         return false;
     }
 
@@ -331,8 +331,8 @@ bool begin_commit(Commit *commit)
     if (!begin_transaction(commit)) {
         return false;
     }
-    int64_t settings_epoch;
-    if (!get_integer(commit, commit->committer, NAME(Committer, _settings_epoch), &settings_epoch)) {
+    int64_t settings_version;
+    if (!get_integer(commit, commit->committer, NAME(Committer, _settings_version), &settings_version)) {
         return false;
     }
     commit->frames = own(commit, PyByteArray_FromStringAndSize(NULL, 0));
@@ -346,7 +346,7 @@ bool begin_commit(Commit *commit)
     if (commit->positions[POSITIONS_AT_FLUSH_FAILED]) {
         return false;
     }
-    return settings_epoch >= 0 && (uint64_t)settings_epoch == load64(commit->positions + POSITIONS_AT_CATALOG);
+    return settings_version >= 0 && (uint64_t)settings_version == load64(commit->positions + POSITIONS_AT_CATALOG);
 }
 
 /* Call Committer._plan_maintenance, unless it would have nothing to do. Returns false on error. */

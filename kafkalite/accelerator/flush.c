@@ -1,4 +1,4 @@
-/* Flusher._lead (storage/flush.py), when no other flush is running, has failed or was abandoned.
+/* Flusher._flush_for_all (storage/flush.py), when no other flush is running, has failed or was abandoned.
  *
  * A flush announces its due time in the page that all processes share, flushes the journal, and then publishes the
  * flushed position in that page. Any Python code might close the page, so each access looks up its memory again.
@@ -83,13 +83,13 @@ static bool set_flushed(Commit *commit, uint64_t end, int64_t took_ns)
         return false;
     }
 
-    /* The slots are written in turn, so that a kill between these two stores leaves the other slot intact. */
-    uint64_t turn = words[FLUSH_WORD_COUNT] % FLUSH_SLOTS;
-    volatile uint64_t *slot = words + FLUSH_WORD_FIRST_SLOT + turn * SLOT_WORDS;
-    slot[SLOT_WORD_END] = end;
-    slot[SLOT_WORD_CHECK] = end ^ FLUSH_CHECK;
+    /* The pairs are written in turn, so that a kill between these two stores leaves the other pair intact. */
+    uint64_t turn = words[FLUSH_WORD_COUNT] % FLUSH_PAIRS;
+    volatile uint64_t *pair = words + FLUSH_WORD_FIRST_PAIR + turn * PAIR_WORDS;
+    pair[PAIR_WORD_END] = end;
+    pair[PAIR_WORD_CHECK] = end ^ FLUSH_CHECK;
 
-    /* The count follows the slot, because a commit takes the new end only when it sees a new count. */
+    /* The count follows the pair, because a commit takes the new end only when it sees a new count. */
     words[FLUSH_WORD_TOOK_US] += (uint64_t)took_ns / NS_PER_US;
     words[FLUSH_WORD_COUNT] += 1;
     words[FLUSH_WORD_DUE_NS] = 0;
@@ -117,7 +117,7 @@ static bool pass_fault_point(Commit *commit, const char *name)
 
 /* Flush and publish the journal up to its tail. The caller holds the FLUSH lock, and waits for position `end`. Declines
  * if `end` is durable already, or if an earlier flush did not succeed: then Python must write the frames again. */
-static bool lead_flush(Commit *commit, PyObject *flusher, uint64_t end, PyObject *deadline)
+static bool flush_for_all(Commit *commit, PyObject *flusher, uint64_t end, PyObject *deadline)
 {
     if (!has_last_flush_succeeded(commit)) {
         return false;
@@ -184,7 +184,7 @@ static PyObject *flush(PyObject *Py_UNUSED(module), PyObject *const *arguments, 
     bool is_flushed = false;
     PyObject *flush_lock = fixed(&commit, FIXED_FLUSH_LOCK);
     if (acquire_lock(&commit, flush_lock, /* timeout */ Py_None)) {
-        is_flushed = lead_flush(&commit, flusher, (uint64_t)end, deadline);
+        is_flushed = flush_for_all(&commit, flusher, (uint64_t)end, deadline);
         release_lock(flush_lock);
     }
     release_owned(&commit, 0);

@@ -167,19 +167,19 @@ enum {
     NO_RECORD = -1,
 };
 
-/* Indexes into SharedPage.flush_words: system/shared_page.py. The flushed position has two cells, which are written
- * in turn, so that a kill leaves one of them intact. */
+/* Indexes into SharedPage.flush_words: system/shared_page.py. The flushed position has two pairs of words, which are
+ * written in turn, so that a kill leaves one of them intact. */
 enum {
     FLUSH_WORD_COUNT = 0,
     FLUSH_WORD_TOOK_US = 1,
     FLUSH_WORD_DUE_NS = 2,
-    FLUSH_WORD_FIRST_SLOT = 3,
+    FLUSH_WORD_FIRST_PAIR = 3,
     FLUSH_WORDS = 7,
 
-    FLUSH_SLOTS = 2,
-    SLOT_WORD_END = 0,
-    SLOT_WORD_CHECK = 1, /* the end, XOR FLUSH_CHECK */
-    SLOT_WORDS = 2,
+    FLUSH_PAIRS = 2,
+    PAIR_WORD_END = 0,
+    PAIR_WORD_CHECK = 1, /* the end, XOR FLUSH_CHECK */
+    PAIR_WORDS = 2,
 };
 
 #define FLUSH_CHECK 0x9E3779B97F4A7C15u

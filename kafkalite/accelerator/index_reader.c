@@ -270,7 +270,7 @@ static void read_positions(Rows *rows, Search *search)
 
     search->tail = load64(positions + POSITIONS_AT_TAIL);
     search->published = load64(positions + POSITIONS_AT_PUBLISHED);
-    if (search->epoch < 0 || (uint64_t)search->epoch != load64(positions + POSITIONS_AT_CATALOG)) {
+    if (search->catalog_version < 0 || (uint64_t)search->catalog_version != load64(positions + POSITIONS_AT_CATALOG)) {
         fail(rows);
     }
 }

@@ -53,7 +53,7 @@ static bool read_fields(Log log, Decoder *decoder, Location location, PyObject *
 enum {
     GET_TRANSACTION,
     GET_FLUSH_WORDS,
-    GET_EPOCH,
+    GET_CATALOG_VERSION,
     GET_LOG_ID,
     GET_TOKEN,
     GET_JOURNAL,
@@ -99,9 +99,9 @@ static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *const *argume
     if (!check_argument_count(count, GET_ARGUMENTS)) {
         return NULL;
     }
-    int64_t epoch;
+    int64_t catalog_version;
     int64_t log_id;
-    if (!to_integer(arguments[GET_EPOCH], &epoch) || !to_integer(arguments[GET_LOG_ID], &log_id)) {
+    if (!to_integer(arguments[GET_CATALOG_VERSION], &catalog_version) || !to_integer(arguments[GET_LOG_ID], &log_id)) {
         return decline(LOOKUPS);
     }
     Slice token;
@@ -113,7 +113,7 @@ static PyObject *get_record(PyObject *Py_UNUSED(module), PyObject *const *argume
     Search search = {
         .transaction = arguments[GET_TRANSACTION],
         .flush_words = arguments[GET_FLUSH_WORDS],
-        .epoch = epoch,
+        .catalog_version = catalog_version,
         .log_id = (unsigned)log_id,
         .token = (const char *)token.data,
         .token_size = (Py_ssize_t)token.size,
@@ -163,7 +163,7 @@ static PyObject *find_key(PyObject *Py_UNUSED(module), PyObject *arguments)
     PyObject *end_object;
     PyObject *last_count_object;
     long long max_records;
-    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOpL", &search.transaction, &search.flush_words, &search.epoch,
+    if (!PyArg_ParseTuple(arguments, "OOLIy#OOOpL", &search.transaction, &search.flush_words, &search.catalog_version,
                           &search.log_id, &search.token, &search.token_size, &start_object, &end_object,
                           &last_count_object, &search.includes_unpublished, &max_records)) {
         return NULL;

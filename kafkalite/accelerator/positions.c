@@ -35,12 +35,12 @@ bool read_flushed(PyObject *view, Flushed *flushed)
     flushed->count = words[FLUSH_WORD_COUNT];
     flushed->took_us = words[FLUSH_WORD_TOOK_US];
 
-    /* Take the greater end of the two slots, but ignore a slot that is only half written. */
+    /* Take the greater end of the two pairs, but ignore a pair that is only half written. */
     flushed->end = 0;
-    for (int turn = 0; turn < FLUSH_SLOTS; turn++) {
-        volatile uint64_t *slot = words + FLUSH_WORD_FIRST_SLOT + turn * SLOT_WORDS;
-        uint64_t end = slot[SLOT_WORD_END];
-        bool is_intact = (end ^ slot[SLOT_WORD_CHECK]) == FLUSH_CHECK;
+    for (int turn = 0; turn < FLUSH_PAIRS; turn++) {
+        volatile uint64_t *pair = words + FLUSH_WORD_FIRST_PAIR + turn * PAIR_WORDS;
+        uint64_t end = pair[PAIR_WORD_END];
+        bool is_intact = (end ^ pair[PAIR_WORD_CHECK]) == FLUSH_CHECK;
         if (is_intact && end > flushed->end) {
             flushed->end = end;
         }

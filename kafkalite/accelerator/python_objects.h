@@ -13,7 +13,7 @@
     /* storage/commit.py */ \
     X(Committer, _next_transaction_id) \
     X(Committer, _plan_maintenance) \
-    X(Committer, _settings_epoch) \
+    X(Committer, _settings_version) \
     X(Committer, _stopped_reader) \
     X(Committer, _write_frames) \
     X(Committer, fixed) \

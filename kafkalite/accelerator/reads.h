@@ -79,7 +79,7 @@ enum {
 typedef struct {
     PyObject *transaction;
     PyObject *flush_words;
-    long long epoch; /* the version of the catalog from which the caller has the log id */
+    long long catalog_version; /* the version of the catalog from which the caller has the log id */
     unsigned log_id;
     const char *token; /* the key, as the key index stores it */
     Py_ssize_t token_size;

@@ -5,7 +5,7 @@ reports the bytes in between as `JournalDamage`. A segment ends where its succes
 accepted by recovery, and are not read. The last frame of the last segment is followed by free space, and possibly by an
 unfinished write. If the cleaner frees a segment meanwhile, the walk finds its live batches in later segments.
 
-A *frame* holds one record batch. Its *chain* is a checksum that also covers the frames before it. An *extent* is the
+A *frame* holds one record batch. Its *chain* is a checksum that also covers the frames before it. A region is the
 space of a segment on disk, whether or not it has a valid header.
 """
 
@@ -23,7 +23,7 @@ from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.replacement import locate
-from kafkalite.storage.journal.segment import Extent, Header
+from kafkalite.storage.journal.segment import Header, Region
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk
 
@@ -53,9 +53,9 @@ class OpenJournal:
 
     def _list_segments(self) -> None:
         """Read the segment headers again, and set `headers`, `size`, `_successors` and `_headless`."""
-        extents = self.journal.segments.extents()
+        regions = self.journal.segments.regions()
         self.headers: list[Header] = []
-        for header in [extent.header for extent in extents if extent.header]:
+        for header in [region.header for region in regions if region.header]:
             # A segment that a later one skips is about to be freed by the cleaner.
             while self.headers and header.skips(self.headers[-1].number):
                 self.headers.pop()
@@ -69,12 +69,12 @@ class OpenJournal:
         missing = predecessors - numbers - {0}
         likely_numbers = [*sorted(missing), max(numbers, default=0) + 1]
 
-        self._headless: list[Extent] = []
-        """The extents without a valid header. Each is listed under every segment number that it may have."""
-        for extent in extents:
-            if not extent.header:
-                candidates = likely_numbers if extent.number == segment.UNKNOWN else [extent.number]
-                self._headless += [extent._replace(number=number) for number in candidates]
+        self._headless: list[Region] = []
+        """The regions without a valid header. Each is listed under every segment number that it may have."""
+        for region in regions:
+            if not region.header:
+                candidates = likely_numbers if region.number == segment.UNKNOWN else [region.number]
+                self._headless += [region._replace(number=number) for number in candidates]
 
         self.size = sum(header.size for header in self.headers)
 
@@ -146,8 +146,8 @@ class OpenJournal:
         if successor is not None:
             is_next = segment.number_of(successor.previous.position) == header.number
             return successor.previous.position if is_next else None
-        is_sealed = self.superblock.state is SuperblockState.SEALED
-        if is_sealed and segment.number_of(self.superblock.tail) == header.number:
+        has_clean_end = self.superblock.state is SuperblockState.CLOSED_CLEANLY
+        if has_clean_end and segment.number_of(self.superblock.tail) == header.number:
             return self.superblock.tail
         return None
 
@@ -177,13 +177,13 @@ class OpenJournal:
 
     def _without_header(self) -> Iterator[JournalDamage]:
         """Report segments that have frames, but a damaged header. A prepared segment has no frames."""
-        for extent in self._headless:
-            first = next(self.journal.search_headless(extent), None)
+        for region in self._headless:
+            first = next(self.journal.search_headless(region), None)
             if first is not None:
-                position = segment.position_of(extent.number, 0)
+                position = segment.position_of(region.number, 0)
                 yield JournalDamage(
                     position,
-                    position + extent.size,
+                    position + region.size,
                     f"its header is damaged, frames begin at byte {first.position - position}",
                 )
 

@@ -217,8 +217,8 @@ class Allocator:
 
         def admit() -> None:
             store.check_open()
-            # This thread holds SPARE, so any claim for a segment is that of a process that was killed.
-            store.space.end_claim(SEGMENT)
+            # This thread holds SPARE, so any grant for a segment is that of a process that was killed.
+            store.space.end_grant(SEGMENT)
             store.locks.write.holding(deadline.timeout(), store.space.admit, priority)
 
         store.locks.spare.holding(deadline.timeout(), admit)
@@ -396,14 +396,14 @@ class Allocator:
         # A spare that was withdrawn may still exist. Its space is freed before the room is measured.
         store.journal.remove([number])
 
-        size = store.locks.write.holding(TIMEOUT, store.space.claim_segment, min_size, max_size, priority)
+        size = store.locks.write.holding(TIMEOUT, store.space.grant_segment, min_size, max_size, priority)
         try:
             # With `zeros`, the whole segment is written now. Otherwise its space is only allocated.
             zeros = store.is_following or store.settings()["durability"] != "none"
             is_bounded = store.settings()["max_store_bytes"] > 0
             store.journal.segments.prepare(number, size, zeros=zeros, is_bounded=is_bounded)
         finally:
-            store.space.end_claim(SEGMENT)
+            store.space.end_grant(SEGMENT)
         return size
 
     def announce(self, number: int, size: int, timeout: float | None = TIMEOUT) -> bool:

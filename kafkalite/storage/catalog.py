@@ -50,8 +50,8 @@ FIRST_USER_LOG: Final = 16
 MAX_GROWN: Final = 32
 """A topic remembers its end offsets for this many of the most recent partition increases."""
 LOG_ID_LIMIT: Final = 2**32
-NO_EPOCH: Final = -1
-"""An epoch that the catalog never has. A `TopicState` with it is read again before it is used."""
+NO_VERSION: Final = -1
+"""A version that the catalog never has. A `TopicState` with it is read again before it is used."""
 
 Fact = tuple[tuple[Any, ...], Any]
 """A record of log 0 before it is packed: its key and its value."""
@@ -59,7 +59,7 @@ Fact = tuple[tuple[Any, ...], Any]
 
 def topic_fact(
     name: str,
-    extents: list[list[int]],
+    log_ranges: list[list[int]],
     settings: Mapping[str, Any],
     topic: TopicState | None = None,
     *,
@@ -80,7 +80,7 @@ def topic_fact(
         topic_id = topic.topic_id
         created_ms = topic.created_ms
 
-    value = {"id": topic_id, "logs": extents, "settings": dict(settings), "created_ms": created_ms}
+    value = {"id": topic_id, "logs": log_ranges, "settings": dict(settings), "created_ms": created_ms}
     if is_unchosen:
         value["unchosen"] = True
     if grown:
@@ -103,15 +103,15 @@ def only_trims(rows: Iterable[tuple[bytes, bytes | None]]) -> bool:
     return all(key[:1] == index.LOGS for key, _ in rows)
 
 
-def extended(extents: Sequence[Sequence[int]], first: int, count: int) -> list[list[int]]:
-    """Return extents with `count` more logs at the end, joined to the last extent where the ids are consecutive."""
-    new_extents = [list(extent) for extent in extents]
-    last_start, last_count = new_extents[-1]
+def extended(log_ranges: Sequence[Sequence[int]], first: int, count: int) -> list[list[int]]:
+    """Return log ranges with `count` more logs at the end, joined to the last one where the ids are consecutive."""
+    new_log_ranges = [list(log_range) for log_range in log_ranges]
+    last_start, last_count = new_log_ranges[-1]
     if last_start + last_count == first:
-        new_extents[-1] = [last_start, last_count + count]
+        new_log_ranges[-1] = [last_start, last_count + count]
     else:
-        new_extents.append([first, count])
-    return new_extents
+        new_log_ranges.append([first, count])
+    return new_log_ranges
 
 
 def batch_of(facts: Sequence[Fact]) -> SealedBatch:
@@ -182,12 +182,12 @@ def record_of(key: bytes, value: bytes) -> tuple[bytes, bytes]:
     return name, value
 
 
-def read_topic(transaction: lmdb.Transaction, name: str, epoch: int) -> TopicState | None:
-    """Return a topic's state, marked as valid for the catalog of `epoch`; None if there is no such topic."""
+def read_topic(transaction: lmdb.Transaction, name: str, catalog_version: int) -> TopicState | None:
+    """Return a topic's state, marked as valid for `catalog_version`; None if there is no such topic."""
     row = index.get(transaction, index.topic_key(name))
     if row is None:
         return None
-    return TopicState(name, msgpack.unpackb(row), epoch)
+    return TopicState(name, msgpack.unpackb(row), catalog_version)
 
 
 def topic_names(transaction: lmdb.Transaction, first: str = "", limit: int | None = None) -> list[str]:
@@ -206,10 +206,10 @@ def topics_in(columns: Columns) -> list[TopicState]:
     return topics
 
 
-def revalidate(transaction: lmdb.Transaction, topic: TopicState, epoch: int) -> None:
-    """Update a topic's state to the catalog of `epoch`; raises `UnknownTopicError` if the topic was deleted.
+def revalidate(transaction: lmdb.Transaction, topic: TopicState, catalog_version: int) -> None:
+    """Update a topic's state to `catalog_version`; raises `UnknownTopicError` if the topic was deleted.
 
-    With `NO_EPOCH`, the state is updated too, but its next user reads it again.
+    With `NO_VERSION`, the state is updated too, but its next user reads it again.
     """
     row = index.get(transaction, index.topic_key(topic.name))
     value = None if row is None else msgpack.unpackb(row)
@@ -218,6 +218,6 @@ def revalidate(transaction: lmdb.Transaction, topic: TopicState, epoch: int) -> 
     if value["id"] != topic.topic_id:
         raise UnknownTopicError(f"topic {topic.name!r} was deleted and recreated: get it again with store.topic()")
 
-    # The epoch is set last, because a state with the current epoch counts as up to date.
+    # The version is set last, because a state with the current version counts as up to date.
     topic.update(value)
-    topic.epoch = epoch
+    topic.epoch = catalog_version

@@ -56,7 +56,7 @@ def alter_topic(
     """
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:
-        catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_EPOCH)
+        catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_VERSION)
         snapshot.write(also)
         if partitions is None:
             return _topic_change_appends(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
@@ -83,7 +83,7 @@ def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> Non
     """
 
     def decide(snapshot: Snapshot) -> list[Append]:
-        catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_EPOCH)
+        catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_VERSION)
         if not topic.is_unchosen:
             return []
         if partitions > 1 and snapshot.log_end_offset(topic.log_ids[0]) > 0:
@@ -158,12 +158,12 @@ def _topic_change_appends(
     is_unchosen: bool = False,
 ) -> list[Append]:
     """Return the records that change a topic's settings, and add `added` partitions."""
-    extents = topic.extents
+    log_ranges = topic.extents
     grown = topic.earlier_end_offsets
     log_facts = []
     if added:
         first_log, next_log_fact = new_logs(snapshot, engine, topic.name, added)
-        extents = catalog.extended(extents, first_log, added)
+        log_ranges = catalog.extended(log_ranges, first_log, added)
         log_facts.append(next_log_fact)
 
         # If a repartition has removed partitions, new ones start above offset 0, so that no offset is used twice.
@@ -179,7 +179,7 @@ def _topic_change_appends(
     overrides = config.changed(topic.overrides, settings)
     topic_fact = catalog.topic_fact(
         topic.name,
-        extents,
+        log_ranges,
         overrides,
         topic,
         is_unchosen=is_unchosen,

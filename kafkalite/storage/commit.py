@@ -318,7 +318,7 @@ class Committer:
         self._page_freeing_id = NO_TRANSACTION
         """The last transaction of `_free_last_pages`."""
 
-        self._settings_epoch = -1
+        self._settings_version = -1
         """The value of `Positions.catalog` when `settings` were read, or -1 before that."""
         self.settings: dict[str, Any] = config.defaults("store")
         self.publishes_at_once = False
@@ -410,7 +410,7 @@ class Committer:
     @property
     def has_committed(self) -> bool:
         """Whether this process has begun a commit."""
-        return self._settings_epoch >= 0
+        return self._settings_version >= 0
 
     @property
     def has_queued(self) -> bool:
@@ -589,7 +589,7 @@ class Committer:
         try:
             if self.leadership is not None:
                 self.leadership.check()
-            if self._settings_epoch < 0:
+            if self._settings_version < 0:
                 # This is the first commit of this process. C declines until `_begin` has read the settings.
                 self._index.before_write()
 
@@ -620,7 +620,7 @@ class Committer:
             return
 
         # The cache is valid for the next transaction if this one has appended, and has not changed the catalog.
-        if group.buffers and group.catalog == self._settings_epoch:
+        if group.buffers and group.catalog == self._settings_version:
             self._next_transaction_id = transaction_id + 1
         progress = (transaction_id, work_before, group.work, group.position, group.segment_size, group.spare_size)
         self._plan_maintenance(progress)
@@ -648,10 +648,10 @@ class Committer:
         if positions.flush_failed:
             raise flush_failed(positions)
 
-        if positions.catalog != self._settings_epoch:
+        if positions.catalog != self._settings_version:
             self.settings = config.defaults("store") | (index.fact(transaction, "store") or {})
             self.publishes_at_once = self.settings["durability"] != "commit"
-            self._settings_epoch = positions.catalog
+            self._settings_version = positions.catalog
             bound = max(0, self.settings["max_store_bytes"])
             if bound != self._index.bound:
                 # The map cannot be resized within a transaction. `_append_group` does that when it gets this error.

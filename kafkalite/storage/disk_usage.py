@@ -33,7 +33,7 @@ from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.index_directory import IGNORE_FILE_NAME
-from kafkalite.storage.journal.segment import Extent
+from kafkalite.storage.journal.segment import Region
 from kafkalite.system import clock, disk
 
 MAX_ROWS: Final = 20_000
@@ -78,11 +78,11 @@ def measure_disk_usage(engine: Engine) -> DiskUsage:
     """Return what the store's disk space is used for. This writes nothing."""
     with engine.reading, engine.snapshot() as transaction:
         tail = index.read_positions(transaction).tail
-        extents = engine.journal.segments.extents()
-        written_sizes = _written_sizes(extents, tail)
+        regions = engine.journal.segments.regions()
+        written_sizes = _written_sizes(regions, tail)
         logs = _log_sizes(transaction, written_sizes)
 
-    segment_bytes = sum(extent.size for extent in extents)
+    segment_bytes = sum(region.size for region in regions)
     written_bytes = sum(written_sizes.values())
     header_bytes = len(written_sizes) * segment.HEADER_SIZE
     frame_bytes = written_bytes - header_bytes
@@ -97,7 +97,7 @@ def measure_disk_usage(engine: Engine) -> DiskUsage:
     unwritten_bytes = min(unwritten_bytes, max_unwritten_bytes)
 
     ignore_file = place.index_directory / IGNORE_FILE_NAME
-    small_files = [place.index_directory, ignore_file, place.index_seal, *place.upload_states()]
+    small_files = [place.index_directory, ignore_file, place.index_superblock, *place.upload_states()]
 
     topic_bytes = logs.topics.total()
     return DiskUsage(
@@ -125,9 +125,9 @@ def _used_bytes(paths: Iterable[Path]) -> int:
     return size
 
 
-def _written_sizes(extents: Sequence[Extent], tail: int) -> dict[int, int]:
+def _written_sizes(regions: Sequence[Region], tail: int) -> dict[int, int]:
     """Return how many bytes are written up to the position `tail`, including headers, by segment number."""
-    headers = [extent.header for extent in extents if extent.header]
+    headers = [region.header for region in regions if region.header]
 
     # Only a later segment's header says where a segment ends.
     end_positions = [header.predecessor for header in headers]
@@ -308,7 +308,7 @@ def _overdue_bytes(
             overdue_bytes = max(overdue_bytes, size * excess // batch_bytes)
 
     if topic.is_compacted:
-        # Only compacting tells how many records are superseded. Each *dirty* one, not compacted yet, may supersede one.
+        # Only compacting tells how many records are superseded. Each dirty one, not compacted yet, may supersede one.
         min_lag_ms = topic.settings["min_compaction_lag_ms"]
         dirty_start = max(start, index.cleaned(transaction, log_id).end)
         dirty_bytes = size_older_than(now_ms - min_lag_ms if min_lag_ms else ledger.NEVER, dirty_start)

@@ -42,7 +42,7 @@ from kafkalite.formats.records.compression import zstd_decompress_function
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import Outage, rarely
 from kafkalite.runtime.noop import do_nothing
-from kafkalite.storage import catalog, opening, space, tombstones, unsealing
+from kafkalite.storage import catalog, first_write, opening, space, tombstones
 from kafkalite.storage.allocator import Allocator, Effort
 from kafkalite.storage.commit import (
     Barrier,
@@ -78,7 +78,7 @@ LEFTOVERS_TIMEOUT: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 """How long a commit may stay unpublished before the background thread flushes it."""
 WATCH_SECONDS: Final = 1.0
-"""How often a process checks whether its replica was retired."""
+"""How often a process checks whether its replica was withdrawn."""
 
 _engines: dict[tuple[int, int], "Engine"] = {}
 """This process's open engines, by the device and inode of the superblock's file."""
@@ -120,8 +120,8 @@ class Engine:
         self.is_open = True
         self._topics = TopicStates()
         self._recent_topics: dict[str, TopicState] = {}
-        """States that were looked up at the catalog version `_recent_epoch`."""
-        self._recent_epoch = -1
+        """States that were looked up at the catalog version `_recent_version`."""
+        self._recent_version = -1
         self.hooks = Hooks()
         self.allocator = Allocator(self)
         self._attach(opened)
@@ -169,7 +169,9 @@ class Engine:
             # In a forked child, `self.settings` would start to reopen the store a second time.
             settings = partial(_settings_in, self.index)
             self.space = Space(self.current_location, settings, self.journal, self.index, opened.page)
-            self.index.before_write = partial(unsealing.unseal, self.place, opened, self.space.release_for_era)
+            self.index.before_write = partial(
+                first_write.prepare_to_write, self.place, opened, self.space.release_for_era
+            )
             self.index.writing = self.locks.write.threads
             self.committer = Committer(self.index, self.journal, self.locks, opened.page)
             self.flusher = Flusher(
@@ -186,10 +188,10 @@ class Engine:
         if is_replica and is_writable:
             self.follow()
         self._identity = disk.identity(opened.fd)
-        # If the journal finds its files closed or gone, it calls `explain`, which raises the error of a retired
-        # replica. The index may notice a retirement during a read, so the files are released in the background.
-        self.journal.segments.root.explain = self.index.refuse_retired
-        self.index.on_retired = partial(background.after, 0, self._weak_task(Engine.release_retired))
+        # If the journal finds its files closed or gone, it calls `explain`, which raises the error of a withdrawn
+        # replica. The index may notice a withdrawal during a read, so the files are released in the background.
+        self.journal.segments.root.explain = self.index.refuse_withdrawn
+        self.index.on_withdrawn = partial(background.after, 0, self._weak_task(Engine.release_withdrawn))
         self.index.on_unannounced = partial(background.after, 0, self._weak_task(Engine._catch_up))
         if is_replica:
             self.later(WATCH_SECONDS, Engine._watch_replica)
@@ -198,26 +200,26 @@ class Engine:
         """Record in the superblock that a failed flush cannot be repaired."""
         opening.mark_failed(self.place, self._opened.fd)
 
-    def unseal(self) -> None:
-        """Unseal the store now (`storage.unsealing`). Commits and other writes to the index do that by themselves."""
+    def prepare_to_write(self) -> None:
+        """Mark the store as open now (`storage.first_write`). Writes to the index do that by themselves."""
         self.check_open()
-        if self._opened.page.is_sealed[0]:
+        if self._opened.page.has_clean_end[0]:
             self.locks.write.holding(DEFAULT_TIMEOUT, self.index.before_write)
 
-    def unseal_if_urgent(self) -> None:
-        """Unseal a store that should not wait for its first write. Called when a handle is opened for writing."""
+    def prepare_to_write_if_urgent(self) -> None:
+        """Mark the store as open if it should not wait for its first write. Called for each new writable handle."""
         opened = self._opened
-        # Another process may have unsealed the store since this one opened it, or have died halfway before that.
-        was_sealed = opened.superblock.is_sealed or opened.page.is_sealed[0]
-        if self.is_read_only or not was_sealed:
+        # Another process may have marked the store as open since this one opened it, or have died halfway before that.
+        had_clean_end = opened.superblock.has_clean_end or opened.page.has_clean_end[0]
+        if self.is_read_only or not had_clean_end:
             return
 
         if self.replica.id:
             # A host writes the journal ahead of the index, and first announces its id, which is new for a copy.
-            self.unseal()
+            self.prepare_to_write()
             self._opened = opened._replace(superblock=superblock.read_existing(opened.fd, str(self.place.path)))
-        elif superblock.has_damaged_slot(opened.fd):
-            self.unseal()  # This rewrites both slots.
+        elif superblock.has_damaged_half(opened.fd):
+            self.prepare_to_write()  # This rewrites both halves.
 
     # Committing
 
@@ -520,7 +522,7 @@ class Engine:
 
     def set_replica(self, copy: int, epoch: int) -> None:
         """Durably set this replica's id (`copy`) and epoch. From then on only the leader appends."""
-        self.unseal()
+        self.prepare_to_write()
         opening.write_replica(self.place, self._opened.fd, copy, epoch)
         new_superblock = self._opened.superblock._replace(copy=copy, epoch=epoch)
         self._opened = self._opened._replace(superblock=new_superblock)
@@ -542,7 +544,7 @@ class Engine:
         self.committer.leadership = NotLeader(self.place.path, self._opened.run)
 
     def _watch_replica(self) -> None:
-        """Release a replica that was retired or has left its path; otherwise check again later.
+        """Release a replica that was withdrawn or has left its path; otherwise check again later.
 
         The process that serves the replica, and so holds the SERVER lock, keeps it wherever it was moved.
         """
@@ -550,12 +552,12 @@ class Engine:
         with interrupts.suppress(OSError):
             has_left_path = disk.path_identity(self.place.file) != self._identity
 
-        if self.index.is_retired() or (has_left_path and not self._is_served_by_this_process()):
-            self.release_retired()
+        if self.index.is_withdrawn() or (has_left_path and not self._is_served_by_this_process()):
+            self.release_withdrawn()
         else:
             self.later(WATCH_SECONDS, Engine._watch_replica)
 
-    def release_retired(self) -> None:
+    def release_withdrawn(self) -> None:
         """Close the index and the journal, without writing to them. The handles stay open, and their calls raise."""
         with _registry_lock():
             if not self.is_active or self.index.is_closed:
@@ -564,7 +566,7 @@ class Engine:
             self._is_ready = False
             writers_paused = contextlib.nullcontext() if self.is_read_only else self._pause_writers()
             with writers_paused:
-                self.index.retire()
+                self.index.withdraw()
                 self.journal.close()
                 self.locks.open.release()
 
@@ -654,13 +656,13 @@ class Engine:
 
     @contextlib.contextmanager
     def _room_for_checkpoint(self) -> Iterator[None]:
-        """Claim disk space for a checkpoint while the block runs. Raises `StoreFullError`."""
-        if not self.locks.write.holding(DEFAULT_TIMEOUT, self.space.claim_checkpoint):
+        """Grant disk space for a checkpoint while the block runs. Raises `StoreFullError`."""
+        if not self.locks.write.holding(DEFAULT_TIMEOUT, self.space.grant_checkpoint):
             raise StoreFullError("there is not enough room for one")
         try:
             yield
         finally:
-            self.space.end_claim(space.CHECKPOINT)
+            self.space.end_grant(space.CHECKPOINT)
 
     def compact_index(self) -> None:
         """Replace the index by a compact copy, unless another process has the store open."""
@@ -687,7 +689,7 @@ class Engine:
         """Raise `ClosedError` when closed; in a forked child open the store again first."""
         if not self.is_open:
             raise ClosedError(f"the store {self.place.path} is closed: open it again with kafkalite.connect()")
-        self.index.refuse_retired()
+        self.index.refuse_withdrawn()
 
         if self._needs_reopening:
             with _registry_lock():
@@ -699,7 +701,7 @@ class Engine:
         """Open the store again in a forked child. The caller holds the registry lock."""
         self._refuse_moved()
         self._topics = TopicStates()
-        self._recent_epoch = -1
+        self._recent_version = -1
         opened = opening.open_store(self.place, create=False, read_only=self.is_read_only)
         try:
             self._attach(opened)
@@ -740,8 +742,8 @@ class Engine:
     def _names_own_index(self, block: superblock.Superblock) -> bool:
         """Return whether a superblock has the inode of the index in use. If not, the store was overwritten."""
         inodes = {block.index_inode}
-        if index_seal := opening.read_index_seal(self.place, block):
-            inodes.add(index_seal.index_inode)
+        if index_superblock := opening.read_index_superblock(self.place, block):
+            inodes.add(index_superblock.index_inode)
         return self._opened.superblock.index_inode in inodes
 
     def is_served(self) -> bool:
@@ -773,13 +775,14 @@ class Engine:
                 del owned  # A traceback must not keep the transaction; see `Index`.
 
     def try_lookup(
-        self, topic: TopicState, epoch: int, partition: int, key: bytes, page: tuple[Any, ...] = ()
+        self, topic: TopicState, catalog_version: int, partition: int, key: bytes, page: tuple[Any, ...] = ()
     ) -> tuple[Any, ...] | None:
         """Look up a key with the accelerator. This does what `read` does, inlined for speed.
 
         Args:
             topic: The topic to search.
-            epoch: `topic.epoch`, read before the partition was chosen. The lookup is declined if the catalog has
+            catalog_version: `topic.epoch`, read before the partition was chosen. The lookup is declined if the catalog
+            has
                 changed since.
             partition: The key's partition.
             key: The serialized key.
@@ -808,7 +811,7 @@ class Engine:
                     self._on_schedule_change()
 
                 if page:
-                    lookup = accelerator.c.find_key(owned, flush_words, epoch, log_id, token, *page)
+                    lookup = accelerator.c.find_key(owned, flush_words, catalog_version, log_id, token, *page)
                 elif current_budget() is not None:
                     # `get_record` cannot charge what it decodes to the budget of a server's request.
                     return None
@@ -816,7 +819,7 @@ class Engine:
                     lookup = accelerator.c.get_record(
                         owned,
                         flush_words,
-                        epoch,
+                        catalog_version,
                         log_id,
                         token,
                         self.journal,
@@ -887,17 +890,17 @@ class Engine:
     def topic(self, name: str) -> TopicState:
         """Return a topic's current state; raises `UnknownTopicError`."""
         with self.reading, self.snapshot() as transaction:
-            epoch = index.read_positions(transaction).catalog
+            catalog_version = index.read_positions(transaction).catalog
             cache = self._recent_topics
-            if epoch != self._recent_epoch or len(cache) > MAX_CACHED_TOPICS:
+            if catalog_version != self._recent_version or len(cache) > MAX_CACHED_TOPICS:
                 cache.clear()
-                self._recent_epoch = epoch
+                self._recent_version = catalog_version
 
             cached_state = cache.get(name)
-            if cached_state is not None and cached_state.epoch == epoch:
+            if cached_state is not None and cached_state.epoch == catalog_version:
                 return cached_state
 
-            stored_state = catalog.read_topic(transaction, name, epoch)
+            stored_state = catalog.read_topic(transaction, name, catalog_version)
             if stored_state is not None:
                 # All users of a topic share one state object. `keep` updates and returns it, if there is one already.
                 shared_state = self._topics.keep(stored_state)
@@ -921,10 +924,10 @@ class Engine:
         with self.reading, self.index.begin_snapshot() as owned:
             try:
                 transaction = weakref.proxy(owned)
-                known_epoch = topic.epoch
-                epoch = index.catalog_epoch(transaction)
-                if known_epoch != epoch:
-                    catalog.revalidate(transaction, topic, epoch)
+                known_version = topic.epoch
+                catalog_version = index.catalog_version(transaction)
+                if known_version != catalog_version:
+                    catalog.revalidate(transaction, topic, catalog_version)
             finally:
                 del owned
         return topic
@@ -939,7 +942,7 @@ class Engine:
     def close(self) -> None:
         """Close one handle. The last one flushes, and closes the engine. Raises what that flush raised."""
         try:
-            if self.users == 1 and self.is_open and not self.index.is_retired():
+            if self.users == 1 and self.is_open and not self.index.is_withdrawn():
                 self.hooks.before_close()
                 # A short process may end before its background thread has taken the checkpoint that it has made due.
                 if self._is_ready and self.committer.has_committed:
@@ -984,19 +987,20 @@ class Engine:
         opening.release(self._opened)
 
     def _finish_writing(self) -> None:
-        """Flush this process's commits, and seal the store if no other has it open. A retired replica is left as is."""
+        """Flush this process's commits, and record a clean end if it is the last. A withdrawn replica is left as is."""
         try:
             # Wait for a checkpoint, but not for its thread: that may need a lock of `logging` that this thread holds.
             # Without a timeout, `is_free_within` returns only once the lock is free.
             is_free_within(self._taking_checkpoint, None)
-            if self._needs_flush and not self.index.is_retired():
+            if self._needs_flush and not self.index.is_withdrawn():
                 self._flush(Deadline(DEFAULT_TIMEOUT))
         finally:
-            # The pipes that wake readers and the mapped files of group members are in `run/`, which sealing removes.
+            # The pipes that wake readers and the mapped files of group members are in `run/`, which a clean close
+            # removes.
             self.wakeup.close()
             self.member_files.close()
-            if not self.is_read_only and not self.index.is_retired():
-                opening.seal_if_last(self._opened, self._final_flush)
+            if not self.is_read_only and not self.index.is_withdrawn():
+                opening.close_cleanly_if_last(self._opened, self._final_flush)
 
     def _final_flush(self) -> None:
         """Flush the commits of all processes. The last process calls this before it marks the store as closed."""
@@ -1073,7 +1077,7 @@ def open_engine(
             is_counted = True
 
         if not read_only:
-            engine.unseal_if_urgent()
+            engine.prepare_to_write_if_urgent()
         engine.flush_leftovers()
         if not engine.is_read_only and engine.wakeup.page.is_full[0]:
             engine.allocator.restore_reserve()
@@ -1107,9 +1111,9 @@ def _find_open_engine(place: Place, *, read_only: bool) -> Engine | None:
     if engine is None or not engine.is_open:  # An interrupted `close` may have left its entry.
         return None
 
-    if engine.index.is_retired():
-        # The directory of a retired replica was kept, and is now opened again. That needs a new engine.
-        engine.release_retired()
+    if engine.index.is_withdrawn():
+        # The directory of a withdrawn replica was kept, and is now opened again. That needs a new engine.
+        engine.release_withdrawn()
         return None
 
     engine.check_open()

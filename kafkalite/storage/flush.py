@@ -57,7 +57,7 @@ FIRST_GUESS_NS: Final = 200_000
 AVERAGED_FLUSHES: Final = 5
 """Each flush contributes one part in this many to the average duration."""
 MAX_TRUST_NS: Final = 1_000_000_000
-"""A leader's due time is ignored if it is this far ahead."""
+"""A flusher's due time is ignored if it is this far ahead."""
 
 _SECONDS_PER_NS: Final = 1e-9
 _NS_PER_US: Final = 1000
@@ -134,7 +134,7 @@ class Flusher:
     def _advance(self, end: int, deadline: Deadline) -> float | None:
         """Return None when `end` is durable, else the seconds until the next check. Flushes unless another thread does.
 
-        Until its announced finish time, assume that the flush leader is alive, even though it may have been killed.
+        Until its announced finish time, assume that the flusher is alive, even though it may have been killed.
         """
         flushed_end, due_ns = self._page.flush_state()
         if flushed_end >= end:
@@ -145,19 +145,19 @@ class Flusher:
             if 0 < remaining_ns < MAX_TRUST_NS:
                 return remaining_ns * _SECONDS_PER_NS
         elif accelerator.is_enabled:
-            # No flush is announced. C takes FLUSH and does the work of `_lead`, or declines and returns None.
+            # No flush is announced. C takes FLUSH and does the work of `_flush_for_all`, or declines and returns None.
             is_flushed = accelerator.c.flush(self._fixed, self, end, deadline)
             if is_flushed:
                 return None
 
-        # Try to become the leader. If another thread or process is, check again after half an average flush.
+        # Try to become the flusher. If another thread or process is, check again after half an average flush.
         flush_lock = self._locks.flush
         pause = self._average_ns * _SECONDS_PER_NS / 2
         if flush_lock.is_held and not is_free_within(flush_lock.threads, min(pause, deadline.left())):
             return pause
         try:
-            # The result says whether `_lead` was called. It is False if another process holds FLUSH.
-            is_durable = flush_lock.holding_if_free(self._lead, end, deadline)
+            # The result says whether `_flush_for_all` was called. It is False if another process holds FLUSH.
+            is_durable = flush_lock.holding_if_free(self._flush_for_all, end, deadline)
         except ClosedError:
             # The thread that closes the store may have flushed this commit.
             is_durable = self._is_published(end)
@@ -175,7 +175,7 @@ class Flusher:
                 "the store was closed while the commit waited for its flush: it may be lost in a power cut"
             ) from error
 
-    def _lead(self, end: int, deadline: Deadline) -> None:
+    def _flush_for_all(self, end: int, deadline: Deadline) -> None:
         """Flush and publish the journal up to its tail, unless `end` is durable already. The caller holds FLUSH."""
         positions = self._index.positions()
         if _is_durable(positions, end):
@@ -185,7 +185,7 @@ class Flusher:
         if positions.flush_failed:
             must_write_again = True
         else:
-            # Only a successful flush clears its due time. If one remains, its leader may have died before it could
+            # Only a successful flush clears its due time. If one remains, its flusher may have died before it could
             # record a failure. So it is read before this flush overwrites it.
             _, previous_due_ns = self._page.flush_state()
             must_write_again = previous_due_ns != 0

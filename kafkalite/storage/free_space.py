@@ -41,7 +41,7 @@ def refusal(
 
     `pending_bytes` are those of earlier operations in the same transaction, which the index does not show yet.
 
-    A store is *bounded* if it has `max_store_bytes`. `min_free` is a fraction of the space that appends could use if
+    A store is bounded if it has `max_store_bytes`. `min_free` is a fraction of the space that appends could use if
     the store were empty.
     """
     used = _used_bytes(transaction) + pending_bytes

@@ -9,12 +9,12 @@ The superblock and the locks decide this, under RECOVER, before LMDB is opened:
     alone, anything else                      rebuild the index from the journal
     nothing there                             create the store; the superblock is written last
 
-A store keeps its clean end until a process writes to it (`storage.unsealing`), so reading changes none of its bytes.
+A store keeps its clean end until a process writes to it (`storage.first_write`), so reading changes none of its bytes.
 After a write, the last process to close the store flushes it, syncs the index and records a new clean end.
 
-If the index of a sealed store is rebuilt, the superblock cannot name the new one. So the file `index-seal` has the
-superblock as it would be with that index. It spares later readers the rebuild, and says that a new era is due. It
-counts only for the very seal that it was made from.
+If the index of a cleanly closed store is rebuilt, the superblock cannot name the new one. So the file
+`index-seal` has the superblock as it would be with that index. It spares later readers the rebuild, and says
+that a new era is due. It counts only for the very clean end that it was made from.
 
 An archive of a running store has files of different moments, and extracting it in place may give them their old inodes.
 So the first process creates the empty file `run/session`, and an open superblock has that file's ctime, which no
@@ -78,7 +78,7 @@ EXIT_SECONDS: Final = 5.0
 NEW_STORE_MODE: Final = 0o664
 """Before the umask is applied. All other files of a store get their access from this first one (`Place.access`)."""
 MAX_DIGESTED_BYTES: Final = 4 * MIB
-"""The seal has a digest of the contents of an index up to this size, and of the size and time of a larger one."""
+"""The superblock has a digest of the contents of an index up to this size, and of the size and time of a larger one."""
 DIGEST_CHUNK_BYTES: Final = MIB // 4
 """The index is hashed in chunks of this size, which stay in the CPU's cache and need no new pages."""
 STORE_ID_SIZE: Final = 16
@@ -262,10 +262,10 @@ def _open_locked(
         if settings is None:
             raise _unfinished_error(place)
 
-    _claim_mount(place, fd, undo)
-    # Until the claim, a process on another mount could change the store.
+    _register_mount(place, fd, undo)
+    # Until the mount was registered, a process on another mount could change the store.
     block = superblock.read(fd, str(place.path))
-    stays_sealed = block is not None and block.is_sealed
+    keeps_clean_end = block is not None and block.has_clean_end
 
     index_directory.remove_unusable_files(place, access)
     is_new = block is None
@@ -280,29 +280,29 @@ def _open_locked(
     # Shorten the reserve to make room for a rebuild, or for `run/` on a full disk.
     space.release_for_opening(place, needs_rebuild=not is_index_trusted)
 
-    # The index of an unsealed store is trusted only if its processes died while the machine kept running.
-    were_processes_killed = is_index_trusted and block.state is not SuperblockState.SEALED
+    # The index of a store without a clean end is trusted only if its processes died while the machine kept running.
+    were_processes_killed = is_index_trusted and block.state is not SuperblockState.CLOSED_CLEANLY
     page = _new_page(place, is_same_boot=were_processes_killed)
     undo.callback(page.close)
     # This creates the remaining locks, such as the write lock, which record their holders in the page.
     locks.attach(page)
     # The word `is_full` is the lowest priority whose operations are accepted.
     page.is_full[0] = Priority.FREEING if space.is_reserve_in_use(place) else Priority.APPEND
-    # A claim is disk space granted for a file that is being written. Any that is left is a dead process's.
-    page.claims[space.SEGMENT] = 0
-    page.claims[space.CHECKPOINT] = 0
+    # Any grant that is left is a dead process's.
+    page.grants[space.SEGMENT] = 0
+    page.grants[space.CHECKPOINT] = 0
 
     if not is_index_trusted:
         block = _rebuild(place, fd, block, page.rebuild_steps, is_copy=is_copy)
-    index_seal = read_index_seal(place, block)
-    page.is_sealed[0] = stays_sealed
+    index_superblock = read_index_superblock(place, block)
+    page.has_clean_end[0] = keeps_clean_end
     # Only an election begins an era of a replica.
-    page.is_era_due[0] = index_seal is not None and not block.copy
+    page.is_era_due[0] = index_superblock is not None and not block.copy
 
-    if not stays_sealed:
+    if not keeps_clean_end:
         open_block = mark_open(place, fd, block)
-    elif index_seal is not None:
-        open_block = index_seal
+    elif index_superblock is not None:
+        open_block = index_superblock
     else:
         open_block = block
 
@@ -321,13 +321,13 @@ def _open_locked(
     return Opened(fd, locks, environment, journal, page, place.run, open_block, is_new)
 
 
-def _claim_mount(place: Place, fd: int, undo: contextlib.ExitStack) -> None:
+def _register_mount(place: Place, fd: int, undo: contextlib.ExitStack) -> None:
     """Keep out the processes whose locks are separate. On a full disk, even an empty file may need the reserve."""
     try:
-        mounts.claim(place, fd, undo)
+        mounts.register(place, fd, undo)
     except StoreFullError:
         space.release_for_opening(place, needs_rebuild=False)
-        mounts.claim(place, fd, undo)
+        mounts.register(place, fd, undo)
 
 
 def _unfinished_error(place: Place) -> StoreNotFoundError:
@@ -344,7 +344,7 @@ def _join(place: Place, fd: int, locks: Locks, block: Superblock | None, undo: c
         raise StoreFailedError(
             f"{place.path} is being created by a process that cannot finish: terminate it and try again"
         )
-    block = read_index_seal(place, block) or block
+    block = read_index_superblock(place, block) or block
     _check_can_join(place, block)
 
     page = SharedPage(place.run)
@@ -464,11 +464,11 @@ def _new_page(place: Place, *, is_same_boot: bool) -> SharedPage:
 
 
 def _next_superblock(place: Place, fd: int, block: Superblock, **changes: Any) -> Superblock:
-    """Return the superblock that this process writes next: open, with this boot and place, and the next generation."""
+    """Return the superblock to write next: open, with this boot and place, and the next write number."""
     device, inode = disk.identity(fd)
     fields: dict[str, Any] = {
         "state": SuperblockState.OPEN,
-        "generation": block.generation + 1,
+        "write_number": block.write_number + 1,
         "boot_id": disk.boot_id(),
         "mount": disk.mount_number(fd),
         "device": device,
@@ -497,21 +497,21 @@ def new_replica_id() -> int:
 def write_replica(place: Place, fd: int, copy: int, epoch: int) -> None:
     """Durably record this replica's id (`copy`), and the highest epoch in which it participated."""
     block = superblock.read_existing(fd, str(place.path))
-    superblock.write(fd, block._replace(generation=block.generation + 1, copy=copy, epoch=epoch))
+    superblock.write(fd, block._replace(write_number=block.write_number + 1, copy=copy, epoch=epoch))
 
 
 def adopt(place: Place, epoch: int) -> None:
     """Turn a backup that was moved here into a replica, keeping the index that came with it.
 
-    The index stays trusted because the store is sealed again with the device and inodes that its files have now.
+    The index stays trusted because the store gets a new clean end, with the device and inodes that its files have now.
     `epoch` is the highest leader epoch that the replica knows.
     """
     with disk.opened(place.file, write=True) as fd:
         block = superblock.read_existing(fd, str(place.path))
-        sealed = _next_superblock(
-            place, fd, block, state=SuperblockState.SEALED, tail=block.tail, tail_chain=block.tail_chain
+        closed_block = _next_superblock(
+            place, fd, block, state=SuperblockState.CLOSED_CLEANLY, tail=block.tail, tail_chain=block.tail_chain
         )
-        superblock.write(fd, sealed._replace(copy=new_replica_id(), epoch=epoch, index_digest=block.index_digest))
+        superblock.write(fd, closed_block._replace(copy=new_replica_id(), epoch=epoch, index_digest=block.index_digest))
 
 
 def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
@@ -526,7 +526,7 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
     store_id = disk.random_bytes(STORE_ID_SIZE)
     segments = place.segments(store_id)
     if place.is_directory:
-        segments.remove([extent.number for extent in segments.extents()])
+        segments.remove([region.number for region in segments.regions()])
         # The superblock's file must be durable first: a segment without it would belong to no store.
         disk.flush_directory(place.directory)
     else:
@@ -556,14 +556,16 @@ def _create(place: Place, fd: int, settings: Mapping[str, Any]) -> Superblock:
         disk.flush_directory(directory)
 
     blank = _blank_superblock(store_id)
-    return _next_superblock(place, fd, blank, state=SuperblockState.SEALED, tail=end.position, tail_chain=end.chain)
+    return _next_superblock(
+        place, fd, blank, state=SuperblockState.CLOSED_CLEANLY, tail=end.position, tail_chain=end.chain
+    )
 
 
 def _blank_superblock(store_id: bytes) -> Superblock:
     """Return a superblock with only a store's id and its first era, for `_next_superblock` to complete."""
     return Superblock(
-        state=SuperblockState.SEALED,
-        generation=0,
+        state=SuperblockState.CLOSED_CLEANLY,
+        write_number=0,
         store_id=store_id,
         boot_id=NO_BOOT_ID,
         device=0,
@@ -596,7 +598,7 @@ def _check_is_empty(place: Place, fd: int) -> None:
     segments = place.segments(None)
     settings_position = segment.position_of(1, segment.HEADER_SIZE)
     with contextlib.closing(segments.root):
-        for number, _, size, header in segments.extents():
+        for number, _, size, header in segments.regions():
             # A segment's file is searched even without a header: whatever erased the superblock may have erased that.
             if not header and not place.is_directory:
                 continue
@@ -652,7 +654,7 @@ def _write_settings(journal: Journal, header: Header, settings: Mapping[str, Any
 
 def _remove_index(place: Place) -> None:
     """Delete an index that is not trusted, unopened, with its lock file."""
-    for path in (place.index, place.index_lock, place.index_seal, place.new_index):
+    for path in (place.index, place.index_lock, place.index_superblock, place.new_index):
         disk.unlink(path)
 
 
@@ -666,33 +668,33 @@ def mark_open(place: Place, fd: int, block: Superblock, **changes: Any) -> Super
     open_block = _next_superblock(place, fd, block, session=session, **changes)
     superblock.write(fd, open_block)
 
-    # Overwrite the other slot too. A seal there would count again if the slot just written were damaged. The slot may
-    # have one on disk even if it reads as open, after a failed flush.
-    open_block = open_block._replace(generation=open_block.generation + 1)
+    # Overwrite the other half too. A clean end there would count again if the half just written were damaged. The half
+    # may have one on disk even if it reads as open, after a failed flush.
+    open_block = open_block._replace(write_number=open_block.write_number + 1)
     superblock.write(fd, open_block)
     return open_block
 
 
-def read_index_seal(place: Place, block: Superblock) -> Superblock | None:
-    """Return the superblock in `place.index_seal`; None unless the index was rebuilt under the seal of `block`."""
-    if not block.is_sealed:
+def read_index_superblock(place: Place, block: Superblock) -> Superblock | None:
+    """Read `place.index_superblock`; None unless the index was rebuilt at the clean end of `block`."""
+    if not block.has_clean_end:
         return None
     try:
-        index_seal = superblock.decode(disk.read_file(place.index_seal, superblock.SLOT_SIZE))
+        index_superblock = superblock.decode(disk.read_file(place.index_superblock, superblock.HALF_SIZE))
     except (FileNotFoundError, NotADirectoryError, PermissionError, StoreVersionError):
         interrupts.reraise()
         return None
 
-    seal_of = attrgetter("store_id", "generation", "tail", "tail_chain")
-    if index_seal is None or seal_of(index_seal) != seal_of(block):
+    identity_of = attrgetter("store_id", "write_number", "tail", "tail_chain")
+    if index_superblock is None or identity_of(index_superblock) != identity_of(block):
         return None
-    return index_seal
+    return index_superblock
 
 
-def _write_index_seal(place: Place, fd: int, block: Superblock) -> None:
-    """Record that `place.new_index`, which is on disk, belongs to the sealed store."""
+def _write_index_superblock(place: Place, fd: int, block: Superblock) -> None:
+    """Record that `place.new_index`, which is on disk, belongs to the cleanly closed store."""
     device, inode = disk.identity(fd)
-    index_seal = block._replace(
+    index_superblock = block._replace(
         device=device,
         journal_inode=inode,
         index_inode=_inode(place.new_index),
@@ -700,14 +702,14 @@ def _write_index_seal(place: Place, fd: int, block: Superblock) -> None:
         index_size=disk.path_size(place.new_index),
         index_digest=_durable_digest(place.new_index),
     )
-    with disk.opened(place.index_seal, write=True, create=place.access()) as seal_fd:
-        disk.write(seal_fd, [superblock.encode(index_seal)], 0, superblock.SLOT_SIZE)
-        disk.flush(seal_fd)
+    with disk.opened(place.index_superblock, write=True, create=place.access()) as file_fd:
+        disk.write(file_fd, [superblock.encode(index_superblock)], 0, superblock.HALF_SIZE)
+        disk.flush(file_fd)
 
 
 def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
     """Return whether the index matches the superblock and the journal, so that it needs no rebuild."""
-    block = read_index_seal(place, block) or block
+    block = read_index_superblock(place, block) or block
     device, journal_inode = disk.identity(fd)
     index_identity = disk.path_identity(place.index)
     if index_identity is None or block.index_schema != index.SCHEMA or block.state is SuperblockState.FAILED:
@@ -720,8 +722,8 @@ def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
     if (block.device, block.journal_inode, block.index_inode) != (device, journal_inode, index_inode):
         return False
 
-    # The index is not synced while the store is open, so an unsealed one is complete only in the page cache.
-    if not block.is_sealed and (not _is_cache_kept(fd, block) or _is_copy(place, fd, block)):
+    # The index is not synced while the store is open, so without a clean end it is complete only in the page cache.
+    if not block.has_clean_end and (not _is_cache_kept(fd, block) or _is_copy(place, fd, block)):
         return False
     if block.index_digest and block.index_digest != _digest(place.index):
         return False
@@ -733,7 +735,7 @@ def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
 
 def _is_copy(place: Place, fd: int, block: Superblock) -> bool:
     """Return whether a store may have been copied while it was open, instead of left by a crash or a power failure."""
-    if block.is_sealed:
+    if block.has_clean_end:
         return False
 
     # The device is not compared, because its number may change with a reboot.
@@ -743,14 +745,15 @@ def _is_copy(place: Place, fd: int, block: Superblock) -> bool:
 
     session = disk.changed_ns(place.session)
     if not session:
-        # Closing removes the file. If the slot with the seal is damaged, only the index knows where the journal ends.
-        return not superblock.has_damaged_slot(fd)
+        # Closing removes the file. If the half with the clean end is damaged, only the index knows where the journal
+        # ends.
+        return not superblock.has_damaged_half(fd)
     return session != block.session
 
 
 def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bool:
     """Return whether the tail and chain of an index agree with the journal."""
-    if block.is_sealed:
+    if block.has_clean_end:
         return end == (block.tail, block.tail_chain)
 
     # A replica's index may lag its journal.
@@ -761,8 +764,8 @@ def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bo
         return not _is_journal_ahead(place, block, *end)
 
     if not disk.exists(place.session):
-        # The store was closed, and has lost its seal (see `_is_copy`). A rebuild would take the damaged commits for a
-        # torn write, and drop them in silence.
+        # The store was closed, and has lost its clean end (see `_is_copy`). A rebuild would take the damaged commits
+        # for a torn write, and drop them in silence.
         raise CorruptRecordError(
             f"a superblock and the last commit of {place.path} are damaged: restore a backup, or keep the intact "
             "records with `kafkalite repair`"
@@ -800,7 +803,7 @@ def _is_journal_ahead(place: Place, block: Superblock, tail: int, chain: int) ->
     Then the index is an older one. A killed process may also leave frames there, but none of them says so.
     """
     if segment.number_of(tail) < block.era_segment:
-        # A process was killed while it unsealed the store, and had begun an era that the index does not know.
+        # A process was killed while it marked the store as open, and had begun an era that the index does not know.
         return True
 
     # Damage to the journal is left for its readers to report.
@@ -881,9 +884,9 @@ def _rebuild(
                 # The checkpoint does not fit the journal, or may be the copy of a wrong index.
                 disk.unlink(place.checkpoint)
                 recovered = _derive_index(place, block, progress)
-        if block.is_sealed:
+        if block.has_clean_end:
             # This precedes the renaming: the new index may have the old one's inode, and must not pass for it.
-            _write_index_seal(place, fd, block)
+            _write_index_superblock(place, fd, block)
     except BaseException:
         disk.unlink(place.new_index)
         raise
@@ -902,28 +905,28 @@ def _leave_placeholder_for_index(place: Place) -> None:
         disk.truncate(fd, 1)
 
 
-def rebuild_sealed(place: Place) -> None:
-    """Derive the index of a closed store again, without a new era. If it is not sealed, the next opening does that."""
+def rebuild_closed(place: Place) -> None:
+    """Derive the index of a closed store again, without a new era. Without a clean end, the next opening does that."""
     file = disk.OpenFile(disk.open_file(place.file, write=True))
     block = superblock.read(file.fd, str(place.path))
     _remove_index(place)
     disk.unlink(place.checkpoint)
-    if block is None or block.state is not SuperblockState.SEALED:
+    if block is None or block.state is not SuperblockState.CLOSED_CLEANLY:
         return
 
     index_directory.prepare(place, place.access())
     _rebuild(place, file.fd, block)
-    sealed = _next_superblock(
+    closed_block = _next_superblock(
         place,
         file.fd,
         block,
-        state=SuperblockState.SEALED,
+        state=SuperblockState.CLOSED_CLEANLY,
         tail=block.tail,
         tail_chain=block.tail_chain,
         index_digest=_durable_digest(place.index),
     )
-    superblock.write(file.fd, sealed)
-    disk.unlink(place.index_seal)
+    superblock.write(file.fd, closed_block)
+    disk.unlink(place.index_superblock)
 
 
 def _may_use_checkpoint(place: Place, fd: int, block: Superblock) -> bool:
@@ -1001,8 +1004,9 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
 
 def _trusted_index(place: Place, fd: int, block: Superblock) -> Index | None:
     """Open the store's own index for reading without locks; None if it cannot be used."""
-    # The index of an unsealed store may need repairs. With hard links, this very process may soon open it for writing.
-    if not block.is_sealed or unwritable.linked_file(place):
+    # The index of a store without a clean end may need repairs. With hard links, this very process may soon open it for
+    # writing.
+    if not block.has_clean_end or unwritable.linked_file(place):
         return None
 
     # The index may be unreadable, or another process may be replacing it.
@@ -1035,7 +1039,7 @@ def _private_index(place: Place, fd: int, block: Superblock) -> Index:
 
 
 def close_unused(opened: Opened) -> None:
-    """Close a store's resources without flushing or sealing it."""
+    """Close a store's resources without flushing it or recording a clean end."""
     try:
         release(opened)
     finally:
@@ -1058,8 +1062,8 @@ def release(opened: Opened) -> None:
     locks.recover.release()
 
 
-def seal_if_last(opened: Opened, flush: Callable[[], None]) -> None:
-    """Begin to close a writable store: the last process flushes it, and seals it unless that flush fails.
+def close_cleanly_if_last(opened: Opened, flush: Callable[[], None]) -> None:
+    """Begin to close a writable store: the last process flushes it, and records a clean end unless that flush fails.
 
     RECOVER stays held until `release`, so no process opens the store in the meantime.
     """
@@ -1075,9 +1079,9 @@ def seal_if_last(opened: Opened, flush: Callable[[], None]) -> None:
         with locks.flush.threads, locks.spare.threads, locks.write.threads:
             locks.close()
             place = _current_location(opened)
-            is_sealed = place is not None and _seal(place, opened)
+            has_clean_end = place is not None and _write_clean_end(place, opened)
 
-        if place is not None and is_sealed:
+        if place is not None and has_clean_end:
             opened.environment.close()
             opened.journal.close()
             _remove_volatile_files(place, opened.page)
@@ -1085,7 +1089,7 @@ def seal_if_last(opened: Opened, flush: Callable[[], None]) -> None:
 
 
 def _remove_volatile_files(place: Place, page: SharedPage) -> None:
-    """Remove `run/` and LMDB's lock file, which a sealed store does not need."""
+    """Remove `run/` and LMDB's lock file, which a cleanly closed store does not need."""
     # Windows deletes neither a mapped file nor its directory.
     page.close()
     disk.remove_files(place.run)
@@ -1103,26 +1107,26 @@ def _current_location(opened: Opened) -> Place | None:
         return None
 
 
-def _seal(place: Place, opened: Opened) -> bool:
-    """As the last process: make the index durable, then seal the superblock. Returns False if the store needs recovery.
+def _write_clean_end(place: Place, opened: Opened) -> bool:
+    """As the last process: make the index durable, then write the clean end. Returns False if the store needs recovery.
 
     A single file may have been moved without its index. Then the files next to it belong to another store, and stay as
     they are.
     """
     positions = opened.environment.read(index.read_positions)
     block = superblock.read_existing(opened.fd, str(place.path))
-    if opened.page.is_sealed[0]:
-        # Nothing was written. If unsealing was interrupted, the next process to open the store finishes that.
-        return block.is_sealed and _inode(place.index) == opened.superblock.index_inode
+    if opened.page.has_clean_end[0]:
+        # Nothing was written. If the first write was interrupted, the next process to open the store finishes that.
+        return block.has_clean_end and _inode(place.index) == opened.superblock.index_inode
     if positions.durable < positions.tail or block.state is not SuperblockState.OPEN:
         # Either the last flush failed, which has been reported, or the index could not record it.
         return False
 
     opened.environment.sync()
 
-    sealed = block._replace(
-        state=SuperblockState.SEALED,
-        generation=block.generation + 1,
+    closed_block = block._replace(
+        state=SuperblockState.CLOSED_CLEANLY,
+        write_number=block.write_number + 1,
         tail=positions.tail,
         tail_chain=positions.chain,
         session=0,
@@ -1131,22 +1135,24 @@ def _seal(place: Place, opened: Opened) -> bool:
     # The index may be deleted at any moment, and FUSE may still report a name that is gone.
     with interrupts.suppress(FileNotFoundError):
         if _inode(place.index) == block.index_inode:
-            sealed = sealed._replace(index_size=disk.path_size(place.index), index_digest=_durable_digest(place.index))
+            closed_block = closed_block._replace(
+                index_size=disk.path_size(place.index), index_digest=_durable_digest(place.index)
+            )
             has_index = True
     if not has_index:
         # No file has the inode 0, so the next opening rebuilds the index.
-        sealed = sealed._replace(index_inode=0, index_size=0, index_digest=0)
+        closed_block = closed_block._replace(index_inode=0, index_size=0, index_digest=0)
 
     try:
-        opened.journal.overwrite(partial(superblock.write, opened.fd, sealed))
+        opened.journal.overwrite(partial(superblock.write, opened.fd, closed_block))
     except StoreFullError:
-        # All commits are on disk, so there is nothing to report. A later close seals the store.
+        # All commits are on disk, so there is nothing to report. A later close records the clean end.
         return False
 
-    if has_index and place.index_seal.exists():
+    if has_index and place.index_superblock.exists():
         # The superblock names the index now. Another user's file may have to stay, but no longer counts.
         with contextlib.suppress(StorePermissionError):
-            disk.unlink(place.index_seal)
+            disk.unlink(place.index_superblock)
     return has_index
 
 
@@ -1157,7 +1163,7 @@ def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], Abstr
     stored superblock may still name the old index. Then the next process rebuilds it.
     """
     try:
-        if opened.page.is_sealed[0] or not opened.locks.open.try_exclusive():
+        if opened.page.has_clean_end[0] or not opened.locks.open.try_exclusive():
             return opened
 
         with pause_writers():
@@ -1166,7 +1172,7 @@ def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], Abstr
                 has_shrunk = opened.environment.shrink(place.index, place.new_index, place.run)
                 if has_shrunk:
                     block = block._replace(index_inode=_inode(place.index), index_size=disk.path_size(place.index))
-                    next_block = block._replace(generation=block.generation + 1)
+                    next_block = block._replace(write_number=block.write_number + 1)
                     opened.journal.overwrite(partial(superblock.write, opened.fd, next_block))
             return opened._replace(superblock=block)
     finally:
@@ -1176,4 +1182,4 @@ def shrink_index(place: Place, opened: Opened, pause_writers: Callable[[], Abstr
 def mark_failed(place: Place, fd: int) -> None:
     """Durably record that a failed flush cannot be repaired: the next process to open the store alone rebuilds it."""
     block = superblock.read_existing(fd, str(place.path))
-    superblock.write(fd, block._replace(state=SuperblockState.FAILED, generation=block.generation + 1))
+    superblock.write(fd, block._replace(state=SuperblockState.FAILED, write_number=block.write_number + 1))

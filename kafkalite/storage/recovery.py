@@ -8,9 +8,9 @@ The last frame of a commit has the COMMIT flag. Each frame also records the posi
 
 The rules:
 
-- Segments form the journal path: each header names where its predecessor ends, by position and chain. The newest segment is the
-  one with the highest number whose path is complete. If a header names an end that its predecessor does not have, its
-  roll was never committed.
+- Segments form the journal path: each header names where its predecessor ends, by position and chain. The newest
+  segment is the one with the highest number whose path is complete. If a header names an end that its predecessor does
+  not have, its roll was never committed.
 - If the cleaner removed a header's predecessor, the header's link names the end of an earlier segment instead, or says
   that the journal begins here.
 - Within a segment, frames are followed by their chains to that end. Frames beyond it, which an earlier recovery cut
@@ -21,8 +21,8 @@ The rules:
   beyond the break was acknowledged as durable, or no later frame was written after the last flush.
 
 A rebuild writes the accepted frames again, from the last known `durable` on, and flushes them. Then it begins a new
-segment of the next era. The header of that segment is durable before anything is published. The rebuild of a sealed
-journal writes only the index, and leaves the new era to the first writer (`storage.unsealing`).
+segment of the next era. The header of that segment is durable before anything is published. The rebuild of a closed
+journal writes only the index, and leaves the new era to the first writer (`storage.first_write`).
 
 The rewrite is needed because accepted frames may be only in the page cache, after a failed flush that no process
 noticed. Starting a new segment makes recovery repeatable: nothing that it accepted is overwritten, the header is
@@ -30,7 +30,8 @@ durable before the new index is renamed into place, and segments are unlinked la
 
 A roll writes END and the next header before its transaction commits. After a kill in between, the next append
 overwrites END, so the header names an end that its predecessor no longer has (`_ends_at`). If nothing is appended
-before the store is closed, the header still connects, and only the seal shows that it does not count (`sealed_at`).
+before the store is closed, the header still connects, and only the clean end shows that it does not count
+(`clean_end`).
 """
 
 import contextlib
@@ -56,7 +57,7 @@ from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.segment import Extent, Header, JournalEnd
+from kafkalite.storage.journal.segment import Header, JournalEnd, Region
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.rebuild_progress import RebuildProgress, Report
 
@@ -76,7 +77,7 @@ class SegmentPath(NamedTuple):
 
     headers: Sequence[Header]
     """The journal's segments, oldest first."""
-    unreachable: Sequence[Extent]
+    unreachable: Sequence[Region]
     """The other segments: prepared ones, rolls that were never committed, and those with a damaged header."""
 
 
@@ -140,7 +141,7 @@ class JournalScan:
         if self._required_end is None:
             self._check_nothing_acknowledged(self._path[-1:])
             if self._has_rolled and self._journal.segments.is_single_file:
-                _check_has_no_gap(self._journal.segments.extents())
+                _check_has_no_gap(self._journal.segments.regions())
 
     def _frames_of_segment(self, expected_end: JournalEnd | None) -> Iterator[Frame]:
         """Yield the BATCH frames of the complete commits from `self.end` on, within its segment, and advance it."""
@@ -207,15 +208,15 @@ class JournalScan:
         end = self.end.position
         searches = [self._journal.search(max(end, header.start)) for header in headers]
         # Numbers up to 0 stand for ranges of a single file that are free, or whose segment is unknown.
-        searches += [self._journal.search_headless(extent) for extent in self._unreachable if extent.number > 0]
+        searches += [self._journal.search_headless(region) for region in self._unreachable if region.number > 0]
         for witness in chain.from_iterable(searches):
             if witness.durable > end:
                 raise _damage_error(end, f"the frame at {witness.position:#x}")
 
         # In a single file, a segment that has lost its header has no number, so its frames have no position.
-        for extent in self._unreachable:
-            if extent.number == segment.UNKNOWN and self._journal.claimed_durable(extent) > end:
-                raise _damage_error(end, f"a frame after byte {extent.start} of the file")
+        for region in self._unreachable:
+            if region.number == segment.UNKNOWN and self._journal.claimed_durable(region) > end:
+                raise _damage_error(end, f"a frame after byte {region.start} of the file")
 
 
 def _damage_error(end: int, witness: str) -> CorruptRecordError:
@@ -227,18 +228,18 @@ def _damage_error(end: int, witness: str) -> CorruptRecordError:
     )
 
 
-def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None = None) -> SegmentPath:
+def find_path(journal: Journal, era_segment: int, clean_end: JournalEnd | None = None) -> SegmentPath:
     """Find the segments that make up the journal.
 
-    A segment newer than a sealed journal's tail comes from a roll that was never committed, even if it connects. Raises
-    `CorruptRecordError` when the first segment of the current era is missing from the path.
+    A segment newer than a cleanly closed journal's tail comes from a roll that was never committed, even if it
+    connects. Raises `CorruptRecordError` when the first segment of the current era is missing from the path.
 
     `era_segment` is the number of that segment. The cleaner may have removed it, and then a link must skip it.
     """
-    extents = journal.segments.extents()
-    headers = {extent.number: extent.header for extent in extents if extent.header}
-    if sealed_at:
-        last_number = segment.number_of(sealed_at.position)
+    regions = journal.segments.regions()
+    headers = {region.number: region.header for region in regions if region.header}
+    if clean_end:
+        last_number = segment.number_of(clean_end.position)
         headers = {number: header for number, header in headers.items() if number <= last_number}
 
     for newest in sorted(headers, reverse=True):
@@ -252,7 +253,7 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
         if omits_linked_segment or not covers_era_start:
             break
 
-        unreachable = [extent for extent in extents if extent.header is None or extent.number > newest]
+        unreachable = [region for region in regions if region.header is None or region.number > newest]
         return SegmentPath(path, unreachable)
 
     raise CorruptRecordError(
@@ -261,10 +262,10 @@ def find_path(journal: Journal, era_segment: int, sealed_at: JournalEnd | None =
     )
 
 
-def _check_has_no_gap(extents: Sequence[Extent]) -> None:
+def _check_has_no_gap(regions: Sequence[Region]) -> None:
     """The newest segment of a single file has ended. Check that the next one is not missing because of damage."""
-    last_start = max(extent.start for extent in extents)
-    for gap in extents:
+    last_start = max(region.start for region in regions)
+    for gap in regions:
         if gap.number == segment.UNKNOWN and gap.start < last_start:
             raise CorruptRecordError(
                 f"the {gap.size} bytes from byte {gap.start} of the file on have no segment header, and a segment "
@@ -656,9 +657,9 @@ def without_payload(envelope: Envelope, batch_frame: Frame) -> SealedBatch:
     return sealed(envelope, batch_frame.batch[:HEADER_SIZE])
 
 
-def sealed_end(superblock: Superblock) -> JournalEnd | None:
+def clean_end_of(superblock: Superblock) -> JournalEnd | None:
     """Return where the journal ends, if the store was closed cleanly."""
-    if superblock.state is not SuperblockState.SEALED:
+    if superblock.state is not SuperblockState.CLOSED_CLEANLY:
         return None
     return JournalEnd(superblock.tail, superblock.tail_chain)
 
@@ -678,7 +679,8 @@ def rebuild(
 
     With `is_copy`, the rest is verified too, because a copy that was made during writes may lack any part.
 
-    A sealed journal is not changed: its next era begins when it is unsealed. With `read_only`, no journal is changed.
+    A cleanly closed journal is not changed: its next era begins when the store is marked as open. With `read_only`, no
+    journal is changed.
 
     A replica starts no new era, because only leader elections assign epochs. Its index ends where the frames say that
     the journal was published, and `storage.replica.follower` continues from there.
@@ -687,7 +689,7 @@ def rebuild(
     """
     # `copy` is the replica's id here, and has nothing to do with the cleaner's copies.
     is_replica = superblock.copy != 0
-    known_end = sealed_end(superblock)
+    known_end = clean_end_of(superblock)
     path = find_path(journal, superblock.era_segment, known_end)
 
     with contextlib.closing(Index(target, create=True)) as new_index:
@@ -720,7 +722,7 @@ def rebuild(
         last_header = headers[-1]
         end = scan.end
         era_segment = superblock.era_segment
-        if not (is_replica or superblock.is_sealed or read_only):
+        if not (is_replica or superblock.has_clean_end or read_only):
             next_era = max(superblock.era, path.headers[-1].era) + 1
             last_header = _begin_era(journal, scan, next_era)
             derivation.begin(last_header)
@@ -807,8 +809,8 @@ def era_segment_size(last_header: Header) -> int:
 
 def add_era_segment(journal: Journal, headers: Sequence[Header], end: JournalEnd, era: int) -> Header:
     """Begin an era after `end`, up to which the segments of `headers` are durable. Then remove all other segments."""
-    extents = journal.segments.extents()
-    number = max(extent.number for extent in extents) + 1
+    regions = journal.segments.regions()
+    number = max(region.number for region in regions) + 1
     size = era_segment_size(headers[-1])
     journal.segments.prepare(number, size, zeros=True)
     # An interrupted attempt may have had this number in another range of the file, which a process still remembers.
@@ -819,6 +821,6 @@ def add_era_segment(journal: Journal, headers: Sequence[Header], end: JournalEnd
     journal.flush(new_header.start, new_header.start)
 
     # The FREE ranges are freed again, because a copy of a single file may have lost its holes.
-    unused = {extent.number for extent in extents} - {header.number for header in headers}
+    unused = {region.number for region in regions} - {header.number for header in headers}
     journal.remove([*unused, segment.FREE])
     return new_header

@@ -88,9 +88,9 @@ class Snapshot:
 
     def refresh(self, topic: TopicState) -> None:
         """Bring a topic's state up to date; raises `UnknownTopicError` if the topic was deleted."""
-        epoch = self.positions.catalog
-        if topic.epoch != epoch:
-            catalog.revalidate(self.lmdb_transaction, topic, epoch)
+        catalog_version = self.positions.catalog
+        if topic.epoch != catalog_version:
+            catalog.revalidate(self.lmdb_transaction, topic, catalog_version)
 
     # Logs
 
@@ -111,7 +111,7 @@ class Snapshot:
     def replacement_end(self, log_id: int, start: int) -> int:
         """Return the offset after the replacements of the records that compaction has removed from `start` on.
 
-        A record's *replacement* is the later record with its key. A reader at `start` must read up to the result to see
+        A record's replacement is the later record with its key. A reader at `start` must read up to the result to see
         every key whose earlier record it has missed. The result may be higher than necessary.
         """
         return min(replacements.end_from(self.lmdb_transaction, log_id, start), self.high_watermark(log_id))

@@ -10,14 +10,14 @@ where they keep other processes from getting the same bytes.
 
 For example, on a disk with 100 KiB left:
 
-1. An append needs a new segment of 512 KiB. `claim_segment` finds no room for APPEND, and raises `StoreFullError`.
+1. An append needs a new segment of 512 KiB. `grant_segment` finds no room for APPEND, and raises `StoreFullError`.
 2. The user deletes a topic, and that commit needs the segment too. There is room for FREEING, so 512 KiB of the reserve
    are released. `SharedPage.is_full` now refuses appends in every process, or they would fill the new segment.
 3. The cleaner frees the topic's segments, and `refill` extends the reserve's file again.
 4. The next append calls `admit`, which finds room, completes the reserve, and clears `is_full`.
 
-Three things grow, and each asks here first, under WRITE: the journal (`claim_segment`), the checkpoint
-(`claim_checkpoint`) and the index (`_grow_index`). Without a bound, the index grows until a write fails, and then gets
+Three things grow, and each asks here first, under WRITE: the journal (`grant_segment`), the checkpoint
+(`grant_checkpoint`) and the index (`_grow_index`). Without a bound, the index grows until a write fails, and then gets
 a part of the reserve. So does a write to the journal on btrfs, where even overwriting takes space (`system.disk`).
 This module never frees anything: `storage.allocator` runs the cleaner before an append fails.
 """
@@ -42,7 +42,7 @@ from kafkalite.system import disk
 from kafkalite.system.shared_page import SharedPage
 
 SEGMENT, CHECKPOINT = range(2)
-"""The indexes of the two claims in `SharedPage.claims`."""
+"""The indexes of the two grants in `SharedPage.grants`."""
 OVERWRITE_BYTES = 64 * KIB
 """How much of the reserve is released at a time for overwriting. It is little, because another program may take it."""
 
@@ -81,15 +81,15 @@ class Space:
         return max(0, int(self._settings()["max_store_bytes"]))
 
     def used_bytes(self) -> int:
-        """Return the disk space of all files, and of the claims."""
+        """Return the disk space of all files, and of the grants."""
         place = self._locate()
         unfinished_checkpoint = place.run / place.checkpoint.name
         checkpoint_bytes = disk.path_size(place.checkpoint) + disk.path_size(unfinished_checkpoint)
         reserve_bytes = disk.path_size(place.reserve)
         index_bytes = max(MIN_SIZE, disk.path_size(place.index))
         journal_bytes = self._segments.used_bytes()
-        claimed_bytes = sum(self._page.claims)
-        return journal_bytes + index_bytes + checkpoint_bytes + reserve_bytes + SMALL_FILES_BYTES + claimed_bytes
+        granted_bytes = sum(self._page.grants)
+        return journal_bytes + index_bytes + checkpoint_bytes + reserve_bytes + SMALL_FILES_BYTES + granted_bytes
 
     def segment_limit(self) -> int:
         """Return the size of the largest segment that the cleaner could still move."""
@@ -103,11 +103,11 @@ class Space:
         return space_rules.room(usage, priority)
 
     def _usage(self) -> Usage:
-        """Measure the store for `space_rules`. The reserve's file counts as free, and claims count as used."""
+        """Measure the store for `space_rules`. The reserve's file counts as free, and grants count as used."""
         place = self._locate()
         bound = self._bound()
         reserve_bytes = disk.path_size(place.reserve)
-        free = _free_bytes(place) + reserve_bytes - sum(self._page.claims)
+        free = _free_bytes(place) + reserve_bytes - sum(self._page.grants)
         # The state is the current records of the internal logs, such as committed offsets. They must be written once
         # more before their segments can be freed, so `space_rules` reserves twice their size.
         state = self._index.read(secondary.total, secondary.STATE_BYTES)
@@ -129,14 +129,14 @@ class Space:
 
     # Taking space, under WRITE
 
-    def claim_segment(self, min_size: int, max_size: int, priority: Priority) -> int:
-        """Claim space for the next segment, and return its size. Raises `StoreFullError`.
+    def grant_segment(self, min_size: int, max_size: int, priority: Priority) -> int:
+        """Grant space for the next segment, and return its size. Raises `StoreFullError`.
 
         If it has to come from the reserve, it gets only `min_size`. The caller holds SPARE, the lock for preparing
-        segments, until it has created the segment and called `end_claim`.
+        segments, until it has created the segment and called `end_grant`.
         """
-        # The caller holds SPARE, so any existing claim is that of a process that was killed.
-        self.end_claim(SEGMENT)
+        # The caller holds SPARE, so any existing grant is that of a process that was killed.
+        self.end_grant(SEGMENT)
         # A follower makes no commit that would notice a change of the bound.
         self._index.set_bound(self._bound())
 
@@ -158,23 +158,23 @@ class Space:
                 raise self._full_error(min_size)
             self.release(size)
 
-        self._page.claims[SEGMENT] = size
+        self._page.grants[SEGMENT] = size
         return size
 
-    def claim_checkpoint(self) -> bool:
-        """Claim space for a copy of the index, if two would fit. After True, the caller must call `end_claim`."""
+    def grant_checkpoint(self) -> bool:
+        """Grant space for a copy of the index, if two would fit. After True, the caller must call `end_grant`."""
         size = disk.path_size(self._locate().index)
-        self.end_claim(CHECKPOINT)
+        self.end_grant(CHECKPOINT)
         if self.room(Priority.APPEND) < 2 * size:
             return False
-        self._page.claims[CHECKPOINT] = size
+        self._page.grants[CHECKPOINT] = size
         return True
 
-    def end_claim(self, claim: int) -> None:
-        """Stop counting a claim, because its file now exists or never will."""
+    def end_grant(self, grant: int) -> None:
+        """Stop counting a grant, because its file now exists or never will."""
         # The shared page raises `ValueError` once the store is closed.
         with contextlib.suppress(ValueError):
-            self._page.claims[claim] = 0
+            self._page.grants[grant] = 0
 
     def admit(self, priority: Priority, size: int = 0) -> None:
         """Let a full store accept operations of this priority again, or raise `StoreFullError`.
@@ -320,7 +320,7 @@ class Space:
             fix += ", close the store in any other process so that its index can shrink"
 
         is_too_long = self._segments.is_single_file and disk.used_bytes(place.file) > bound
-        largest_size = max(extent.size for extent in self._segments.extents())
+        largest_size = max(region.size for region in self._segments.regions())
         has_oversized_file = is_index_bloated or is_too_long or largest_size > 2 * self.segment_limit()
         if has_oversized_file or self._has_free_range(self.room(Priority.APPEND)):
             fix += ", run `kafkalite vacuum`"

@@ -32,7 +32,7 @@ SEGMENTS_PER_FREE_SPACE: Final = 8
 
 
 class Usage(NamedTuple):
-    """A store's limits and sizes, in bytes. The reserve's file counts as free, and claims count as used."""
+    """A store's limits and sizes, in bytes. The reserve's file counts as free, and grants count as used."""
 
     bound: int
     """`max_store_bytes`, or 0 without one."""
@@ -67,12 +67,12 @@ def room(usage: Usage, priority: Priority) -> int:
         DRAINING      1 MiB                          -               segment
         FREEING       -                              -               -
 
-    *segment* is 1/32 of the bound, at most `segment_bytes`: the cleaner moves a whole one. *growth* is for the state
-    in the segment that is granted now: twice the smaller of state and segment. *letter* lets a dead letter of the
+    `segment` is 1/32 of the bound, at most `segment_bytes`: the cleaner moves a whole one. `growth` is for the state
+    in the segment that is granted now: twice the smaller of state and segment. `letter` lets a dead letter of the
     default maximum size fit: it grows from 0 to 1 MiB between bounds of 16 and 32 MiB.
 
-    The other two are for the index. *increment* is 256 KiB: an operation is refused only after it has enlarged the
-    index. *pages* is 1/16 of the bound, at most 1 MiB: tombstones copy the pages that have their keys. Neither exceeds
+    The other two are for the index. `increment` is 256 KiB: an operation is refused only after it has enlarged the
+    index. `pages` is 1/16 of the bound, at most 1 MiB: tombstones copy the pages that have their keys. Neither exceeds
     what the index holds beyond its first 256 KiB, because a small index has free pages.
 
     A store can be larger than a bound that was set later. That bound then limits only APPEND.

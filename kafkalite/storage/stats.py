@@ -183,9 +183,9 @@ class PartitionWatch:
     def _all_logs(self) -> Mapping[str, Sequence[int]]:
         """Return the log ids of all topics, by name. They are read again only when the catalog has changed."""
         with self._engine.reading, self._engine.snapshot() as transaction:
-            epoch = index.read_positions(transaction).catalog
-            cached_epoch, cached_logs = self._catalog_cache
-            if epoch == cached_epoch:
+            catalog_version = index.read_positions(transaction).catalog
+            cached_version, cached_logs = self._catalog_cache
+            if catalog_version == cached_version:
                 return cached_logs
             rows = list(index.rows(transaction, index.TOPICS))
 
@@ -193,7 +193,7 @@ class PartitionWatch:
         for key, value in rows:
             name = key[len(index.TOPICS) :].decode()
             logs_by_topic[name] = log_ids_of(msgpack.unpackb(value)["logs"])
-        self._catalog_cache = (epoch, logs_by_topic)
+        self._catalog_cache = (catalog_version, logs_by_topic)
         return logs_by_topic
 
     def _count(self, log_ids: Sequence[int]) -> dict[int, _LogTally]:

@@ -329,7 +329,7 @@ class TaskLock:
 class SegmentLocks:
     """Locks of the journal's segments, on a descriptor of their own, until `close`.
 
-    A copy of the store *retains* the segments that it still needs by sharing their locks (`storage.copy.retained`).
+    A copy of the store retains the segments that it still needs by sharing their locks (`storage.copy.retained`).
     Whoever frees a segment first locks it exclusively.
     """
 

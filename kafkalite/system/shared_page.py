@@ -13,11 +13,11 @@ It is little-endian, and has no lock of its own: each field is written atomicall
                 of them intact
      192     8  schedule changes: incremented, under WRITE, when a record is scheduled before all others of its topic
      200     8  segment changes: incremented, under SPARE, when a segment is removed or its range is reused
-     208    16  claims: bytes that the next segment, and the next checkpoint, are about to take (8 each)
+     208    16  grants: bytes that the next segment, and the next checkpoint, are about to take (8 each)
      224     8  full: the lowest `Priority` whose operations are appended; 0 unless the reserve is in use
-     232     8  retirements: incremented when the processes that have a replica open must stop reading it
+     232     8  withdrawals: incremented when the processes that have a replica open must stop reading it
      240    16  the state of the index's tables of readers (`storage.index.reader_tables`)
-     256     8  clean end: 1 until the store is marked as open, under WRITE (`storage.unsealing`)
+     256     8  clean end: 1 until the store is marked as open, under WRITE (`storage.first_write`)
      264     8  era due: 1 if the first write must begin a new era
      272     8  rebuild steps: incremented while the first process rebuilds the index (`storage.rebuild_progress`)
      280     8  endpoints version: a random number, replaced after an endpoint is created or removed (`wakeup`)
@@ -26,7 +26,7 @@ It is little-endian, and has no lock of its own: each field is written atomicall
     1536    25  the signature of the first process's kernel and clock: see `machine`
     4096  8192  epoch cells: 8 bytes each, by a hash of the group's name: raised with every change of such a group,
                 at least to the number of LMDB's transaction
-   12288 16384  wake flags: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use the bytes
+   12288 16384  wake flags: byte n is 1 while a reader sleeps until a log whose id is n mod 16384 grows. Groups use them
                 from the last one down, by their epoch cells
    28672  2048  the inode of each table of readers (8 each), or 0
    30720 24576  the rest of each table's entry (96 each)
@@ -49,7 +49,7 @@ from kafkalite.system import disk, machine, processes
 
 FILE_NAME: Final = "page"
 GROUPS: Final = 1024
-"""The number of slots for the epochs of groups."""
+"""The number of epoch cells."""
 MAX_TABLES: Final = 256
 """The number of entries for tables of readers. Each container that has the store open needs one."""
 TABLE_ENTRY_BYTES: Final = 96
@@ -62,14 +62,14 @@ _WORD_BYTES: Final = 8
 _AT_FLUSH_WORDS: Final = 128
 _AT_SCHEDULE_CHANGES: Final = 192
 _AT_SEGMENT_CHANGES: Final = 200
-_AT_CLAIMS: Final = 208
+_AT_GRANTS: Final = 208
 _AT_FULL: Final = 224
-_AT_RETIREMENTS: Final = 232
+_AT_WITHDRAWALS: Final = 232
 _AT_TABLE_WORDS: Final = 240
-_AT_SEALED: Final = 256
+_AT_CLEAN_END: Final = 256
 _AT_ERA_DUE: Final = 264
 _AT_REBUILD_STEPS: Final = 272
-_AT_ENTRIES_VERSION: Final = 280
+_AT_ENDPOINTS_VERSION: Final = 280
 _AT_HOLDERS: Final = 512
 _AT_MACHINE: Final = 1536
 _AT_EPOCHS: Final = 4096
@@ -125,13 +125,13 @@ class SharedPage:
         """A counter that changes with every flush, and is cheap to read."""
         self.schedule_changes = self._words(_AT_SCHEDULE_CHANGES, 1)
         self.segment_changes = self._words(_AT_SEGMENT_CHANGES, 1)
-        self.claims = self._words(_AT_CLAIMS, 2)
+        self.grants = self._words(_AT_GRANTS, 2)
         self.is_full = self._words(_AT_FULL, 1)
-        self.retirements = self._words(_AT_RETIREMENTS, 1)
-        self.is_sealed = self._words(_AT_SEALED, 1)
+        self.withdrawals = self._words(_AT_WITHDRAWALS, 1)
+        self.has_clean_end = self._words(_AT_CLEAN_END, 1)
         self.is_era_due = self._words(_AT_ERA_DUE, 1)
         self.rebuild_steps = self._words(_AT_REBUILD_STEPS, 1)
-        self.entries_version = self._words(_AT_ENTRIES_VERSION, 1)
+        self.endpoints_version = self._words(_AT_ENDPOINTS_VERSION, 1)
         self.epochs = self._words(_AT_EPOCHS, GROUPS)
         self.table_words = self._words(_AT_TABLE_WORDS, 2)
         self.table_inodes = self._words(_AT_TABLE_INODES, MAX_TABLES)
@@ -207,11 +207,11 @@ class SharedPage:
             second_end = 0
         return max(first_end, second_end), due_ns
 
-    def change_entries_version(self) -> None:
+    def change_endpoints_version(self) -> None:
         """Make writers list the entries for wake-ups again. Unlike a counter, a random number needs no lock."""
         version = int.from_bytes(disk.random_bytes(_WORD_BYTES))
         try:
-            self.entries_version[0] = version
+            self.endpoints_version[0] = version
         except ValueError:  # The page is closed.
             return
 
@@ -246,7 +246,7 @@ class SharedPage:
             self.machine,
             self.armed,
             self.segment_changes,
-            self.claims,
+            self.grants,
             self.is_full,
             self.table_words,
             self.table_inodes,
@@ -254,11 +254,11 @@ class SharedPage:
             self.flush_count,
             self.flush_words,
             self.schedule_changes,
-            self.retirements,
-            self.is_sealed,
+            self.withdrawals,
+            self.has_clean_end,
             self.is_era_due,
             self.rebuild_steps,
-            self.entries_version,
+            self.endpoints_version,
             self.epochs,
         )
         for view in views:
@@ -273,8 +273,8 @@ def _holder_field(lock: int) -> slice:
     return slice(start, start + processes.ENCODED_BYTES)
 
 
-def epoch_slot(group_id: str) -> int:
-    """Return the slot of a group's epoch in the page."""
+def epoch_cell(group_id: str) -> int:
+    """Return the number of a group's epoch cell."""
     return hash64(group_id.encode()) % GROUPS
 
 

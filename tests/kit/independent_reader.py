@@ -31,17 +31,19 @@ Frame = namedtuple("Frame", "kind flags log_id durable previous batch end")  # n
 
 
 def parse_superblock(data: bytes) -> dict[str, Any]:
-    slots = []
-    for slot in (data[:4096], data[4096:8192]):
-        if slot[:8] == b"kafkalit" and struct.pack(">Q", hash64(slot[:4088])) == slot[4088:]:
-            version, state, generation, store_id, era, tail, chain = struct.unpack_from(">8xHB5xQ16s56xQQQ", slot)
+    halves = []
+    for half in (data[:4096], data[4096:8192]):
+        if half[:8] == b"kafkalit" and struct.pack(">Q", hash64(half[:4088])) == half[4088:]:
+            version, state, write_number, store_id, era, tail, chain = struct.unpack_from(">8xHB5xQ16s56xQQQ", half)
             if version != 2:
                 raise Damaged(f"format {version}")
-            slots.append((generation, {"id": store_id, "era": era, "seal": (tail, chain) if state == 2 else None}))
+            halves.append(
+                (write_number, {"id": store_id, "era": era, "clean_end": (tail, chain) if state == 2 else None})
+            )
 
-    if not slots:
-        raise Damaged("no slot of the superblock is valid")
-    return max(slots, key=lambda slot: slot[0])[1]
+    if not halves:
+        raise Damaged("no half of the superblock is valid")
+    return max(halves, key=lambda half: half[0])[1]
 
 
 def parse_segment(data: bytes, start: int, store_id: bytes) -> Segment | None:
@@ -129,8 +131,8 @@ def find_path(segments: dict[int, Segment], era_segment: int) -> list[Segment]:
     raise Damaged("segments are missing")
 
 
-def committed_frames(path: list[Segment], ranges: list[Segment], seal: Boundary | None) -> Iterator[Frame]:
-    ends = [*(segment.previous for segment in path[1:]), seal]
+def committed_frames(path: list[Segment], ranges: list[Segment], clean_end: Boundary | None) -> Iterator[Frame]:
+    ends = [*(segment.previous for segment in path[1:]), clean_end]
     for segment, end in zip(path, ends, strict=True):
         boundary = segment.first
         commit = []
@@ -145,8 +147,8 @@ def committed_frames(path: list[Segment], ranges: list[Segment], seal: Boundary 
         if end and boundary != end:
             raise Damaged(f"followed to {boundary}, not to {end}")
 
-    # An unsealed journal ends with its chain, unless a later frame attests that more than that was on disk.
-    for segment in [] if seal else [path[-1], *(later for later in ranges if later.number > path[-1].number)]:
+    # A journal without a clean end ends with its chain, unless a later frame attests that more than that was on disk.
+    for segment in [] if clean_end else [path[-1], *(later for later in ranges if later.number > path[-1].number)]:
         for start in range(boundary[0] & 0xFFFFFFFF if segment is path[-1] else 96, len(segment.data), 8):
             has_magic = segment.data[start : start + 4] == b"klfr"
             if has_magic and (segment.number == UNKNOWN or parse_frame(segment.data, start, segment.number)):
@@ -194,12 +196,12 @@ def records(batch: bytes) -> Iterator[tuple[Any, ...]]:
 
 def read(path: Path) -> dict[tuple[str, int], list[tuple[Any, ...]]]:
     superblock = parse_superblock((path / "superblock" if path.is_dir() else path).read_bytes()[:8192])
-    last_number = superblock["seal"][0] >> 32 if superblock["seal"] else UNKNOWN
+    last_number = superblock["clean_end"][0] >> 32 if superblock["clean_end"] else UNKNOWN
     ranges = list(find_ranges(path, superblock["id"]))
     segments = {segment.number: segment for segment in ranges if segment.first[0] and segment.number <= last_number}
 
     logs: dict[int, list[tuple[Any, ...]]] = {}
-    for frame in committed_frames(find_path(segments, superblock["era"]), ranges, superblock["seal"]):
+    for frame in committed_frames(find_path(segments, superblock["era"]), ranges, superblock["clean_end"]):
         if frame.kind == BATCH_KIND:
             log = logs.setdefault(frame.log_id, [])
             if frame.flags & RELOCATED:  # The cleaner's copy replaces all records in its range of offsets.

@@ -142,10 +142,10 @@ def _decode_rows(data: bytes) -> tuple[Row, ...]:
     )
 
 
-def derive(path: Path, *, sealed: bool | None = None) -> Answer:
+def derive(path: Path, *, is_closed: bool | None = None) -> Answer:
     """Return the records that a rebuild would take from the journal, or raise what it would raise. Change no file.
 
-    A *sealed* store was closed cleanly, so its superblock says where the journal ends. `sealed` overrides that state.
+    The superblock of a cleanly closed store says where the journal ends. `is_closed` overrides that state.
     """
     place = resolve(path)
     fd = disk.open_file(place.file, write=False)
@@ -158,9 +158,9 @@ def derive(path: Path, *, sealed: bool | None = None) -> Answer:
     finally:
         disk.close(fd)
 
-    if sealed is None:
-        sealed = block.state is SuperblockState.SEALED
-    end = JournalEnd(block.tail, block.tail_chain) if sealed else None
+    if is_closed is None:
+        is_closed = block.state is SuperblockState.CLOSED_CLEANLY
+    end = JournalEnd(block.tail, block.tail_chain) if is_closed else None
 
     journal = Journal(place.segments(block.store_id), block.store_id)
     answer: Answer = {log_id: [] for log_id in LOGS}
@@ -213,14 +213,14 @@ class Image:
         place = resolve(self._path)
         with disk.opened(place.file, write=True) as fd:
             block = superblock.read_existing(fd, str(place.path))
-            if block.is_sealed:
+            if block.has_clean_end:
                 return
 
             place.run.mkdir(parents=True)
             place.session.touch()
             block = block._replace(session=disk.changed_ns(place.session))
-            for generation in (block.generation - 1, block.generation):
-                superblock.write(fd, block._replace(generation=generation))
+            for write_number in (block.write_number - 1, block.write_number):
+                superblock.write(fd, block._replace(write_number=write_number))
 
     @staticmethod
     def _relink(file: Path, original: Path) -> None:

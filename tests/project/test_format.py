@@ -83,7 +83,7 @@ def make_example(path: Path) -> bytes:
 
 
 SUPERBLOCK_FIELDS = (
-    (8, "magic"), (2, "format version"), (1, "state"), (5, "zero"), (8, "generation"), (16, "store id"),
+    (8, "magic"), (2, "format version"), (1, "state"), (5, "zero"), (8, "write number"), (16, "store id"),
     (16, "boot id"), (8, "device"), (8, "PID namespace"), (8, "journal inode"), (8, "index inode"), (4, "index schema"),
     (4, "era"), (8, "era segment"), (8, "tail"), (8, "tail chain"), (8, "index size"),
     (8, "index digest"), (8, "mount"), (8, "copy"), (8, "epoch"), (8, "session"), (-3920, "zero"),
@@ -155,7 +155,7 @@ def annotated(data: bytes) -> str:
     """Every byte of the example that is not zero, with the field it belongs to."""
     dump = Dump(data)
     for number in range(2):
-        dump.title(f"superblock, slot {number}")
+        dump.title(f"superblock, half {number}")
         dump.fields(SUPERBLOCK_FIELDS)
 
     dump.title("segment 1: header")
@@ -546,7 +546,7 @@ def test_damage_before_a_later_frame_is_distinguished_from_a_torn_tail(path: Pat
     assert sound(path) == reader.read(path)
 
 
-def test_seal_is_the_end_even_if_an_incomplete_roll_follows_it(path: Path, tmp_path: Path) -> None:
+def test_clean_end_is_the_end_even_if_an_incomplete_roll_follows_it(path: Path, tmp_path: Path) -> None:
     """A roll is written, its process killed before the commit, the store closed without an append, then rebuilt."""
     code = """
 import os, sys

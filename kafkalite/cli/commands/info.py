@@ -53,7 +53,7 @@ def info(store: str, *, as_json: bool) -> None:
         return
 
     with open_journal(store) as journal:
-        state = journal.superblock.state.name.lower()
+        state = "sealed" if journal.superblock.has_clean_end else journal.superblock.state.name.lower()
     # This process is not among the holders, because it has closed the file.
     holders = disk.processes_with(journal.place.file)
     is_in_use = disk_report.is_in_use(store)

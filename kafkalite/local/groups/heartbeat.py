@@ -45,7 +45,7 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, MemberFile, file_name
-from kafkalite.system.shared_page import epoch_slot
+from kafkalite.system.shared_page import epoch_cell
 
 PROBE_SECONDS: Final = 0.05
 SLOW_SECONDS: Final = 0.5
@@ -332,7 +332,7 @@ class HeartbeatService:
                 loaded = load(snapshot, group_id, files)
                 events = [event(member_id) for member_id in member_ids]
                 # The step's records also commit the offsets that these members had confirmed.
-                result = step(loaded, events, files, page, epoch_slot(group_id))
+                result = step(loaded, events, files, page, epoch_cell(group_id))
                 results_by_group[group_id] = result
                 records += result.records
             return [internal_logs.append_of(OFFSETS_LOG, records)] if records else []
@@ -346,7 +346,7 @@ class HeartbeatService:
         self.engine.decide(decide, timeout, waits=False, priority=Priority.DRAINING)
         for result in results_by_group.values():
             result.deactivate_files(files)
-        self.engine.wakeup.notify_groups(map(epoch_slot, results_by_group))
+        self.engine.wakeup.notify_groups(map(epoch_cell, results_by_group))
 
         # One member of each changed group computes the group's new target assignment.
         for member in list(self._members):

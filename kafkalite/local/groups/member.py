@@ -64,7 +64,7 @@ from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock, processes
 from kafkalite.system.member_file import HEARTBEAT, PASSIVE, file_name, new_name
-from kafkalite.system.shared_page import SharedPage, epoch_slot
+from kafkalite.system.shared_page import SharedPage, epoch_cell
 
 MAX_SYNC_HEARTBEATS: Final = 100
 """The maximum number of heartbeats in one `sync`, for a group that keeps changing."""
@@ -128,7 +128,7 @@ class Membership:
         self._interrupt: Callable[[], Callable[[], None] | None] = do_nothing
         """A weak reference to the method that interrupts the current delivery."""
         self._engine = engine
-        self.slot = epoch_slot(group_id)
+        self.slot = epoch_cell(group_id)
         """The slot of the group's epoch in the shared page."""
         self._encoder = OffsetCommits(group_id)
         self._read_page_epoch = -1

@@ -310,8 +310,8 @@ class LocalShareMember:
         interest = self._state.interest
         if ends is not None:
             # Only a wait for the end depends on what other members finish, which they append to `SHARE_LOG`.
-            interest = Interest([*interest.slots, SHARE_LOG])
-        if interest is not self._interest and interest.slots != self._interest.slots:
+            interest = Interest([*interest.flags, SHARE_LOG])
+        if interest is not self._interest and interest.flags != self._interest.flags:
             self._engine.wakeup.release(self._interest)
             self._interest = interest
 

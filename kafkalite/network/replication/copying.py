@@ -34,7 +34,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, VOLUME_ENTRY, Place, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.storage.replica.follower import FLUSH_BYTES
-from kafkalite.storage.retirement import retire
+from kafkalite.storage.withdrawal import withdraw
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import READ_WRITE_BITS
 
@@ -62,11 +62,16 @@ def send(
         plan = json_body(kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard, mode=mode)
         connection.send(Message(COPY, epoch, body=plan))
 
-        sealed = superblock_of(engine)._replace(
-            state=SuperblockState.SEALED, generation=0, tail=positions.tail, tail_chain=positions.chain, copy=0, epoch=0
+        closed_block = superblock_of(engine)._replace(
+            state=SuperblockState.CLOSED_CLEANLY,
+            write_number=0,
+            tail=positions.tail,
+            tail_chain=positions.chain,
+            copy=0,
+            epoch=0,
         )
         with _archive(connection, "w|") as archive:
-            _add(archive, SUPERBLOCK_NAME, superblock.SLOT_SIZE, io.BytesIO(superblock.encode(sealed)))
+            _add(archive, SUPERBLOCK_NAME, superblock.HALF_SIZE, io.BytesIO(superblock.encode(closed_block)))
             for part in parts:
                 name = segment.file_name(part.header.number)
                 sent = part._replace(end=segment.HEADER_SIZE) if name in kept else part
@@ -198,7 +203,7 @@ def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
     disk.remove_files(old)
     if path.exists():
         disk.rename(path, old)
-    retire(old)
+    withdraw(old)
 
     disk.rename(new, path)
     # What belongs to the volume and not to the store, such as lost+found, stays in the directory.

@@ -93,7 +93,7 @@ class Broker:
         self.faults = Faults()
         """The failures that a test has asked for."""
 
-        self.engine.unseal()  # If a new era of the journal is due, it must begin before clients learn the epoch.
+        self.engine.prepare_to_write()  # A new era that is due must begin before clients learn the epoch.
         self.leader_epoch = self.engine.positions().era if is_leading else NOT_LEADING
         """The leader epoch of all partitions; see `leader_epoch`."""
         self.cluster_id = store.admin.cluster_id
@@ -157,9 +157,9 @@ class Broker:
             if is_woken:
                 return True
             # Before the first wait, look in the journal for a change that no wake-up will report anymore.
-            # `interest.slots` has the awaited log ids, reduced with `ARMED_MASK`.
+            # `interest.flags` has the awaited log ids, reduced with `ARMED_MASK`.
             changed_log_ids = Changes(self.engine, since).peek(self.engine.positions(), MAX_CHECKED_LOGS)
-            return changed_log_ids is None or any(log_id & ARMED_MASK in interest.slots for log_id in changed_log_ids)
+            return changed_log_ids is None or any(log_id & ARMED_MASK in interest.flags for log_id in changed_log_ids)
 
         await self.watch.until(interest, check, deadline)
 

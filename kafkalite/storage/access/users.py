@@ -132,7 +132,7 @@ def change_user(
 
         facts: list[catalog.Fact] = [(("user", name), new_credentials)]
         if not old_credentials:
-            # The catalog's epoch grows with each change, so no deleted user of this name had the same id.
+            # The catalog version grows with each change, so no deleted user of this name had the same id.
             facts.append((("user_id", name), snapshot.positions.catalog))
         return catalog.appends_of(facts)
 

@@ -68,7 +68,7 @@ from kafkalite.runtime.log import ERROR, WARNING, Outage, rarely
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
-from kafkalite.storage.catalog import CATALOG_LOG, NO_EPOCH
+from kafkalite.storage.catalog import CATALOG_LOG, NO_VERSION
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge, splitting
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
@@ -461,7 +461,7 @@ class Cleaner:
         if is_short_of_space:  # The checkpoint takes space, and only makes recovery faster.
             checkpoint.remove(engine.current_location())
             # Also release the space that was set aside for a checkpoint that is not written yet.
-            engine.space.end_claim(CHECKPOINT)
+            engine.space.end_grant(CHECKPOINT)
 
         report = CompactReport()
         freed_bytes = 0
@@ -751,7 +751,7 @@ def _all_topics(engine: Engine) -> list[TopicState]:
     topics = []
     for key, value in published.table(engine, index.TOPICS):
         name = key.removeprefix(index.TOPICS).decode()
-        topics.append(TopicState(name, msgpack.unpackb(value), NO_EPOCH))
+        topics.append(TopicState(name, msgpack.unpackb(value), NO_VERSION))
     return topics
 
 
@@ -827,8 +827,8 @@ def _may_changed_logs_expire(transaction: lmdb.Transaction) -> bool:
             return True
         else:
             # Skip the topic's other partitions in this range of log ids.
-            extent_ends = (first_log + count for first_log, count in topic.extents)
-            next_log = min(end for end in extent_ends if end > log_id)
+            log_range_ends = (first_log + count for first_log, count in topic.extents)
+            next_log = min(end for end in log_range_ends if end > log_id)
     return True
 
 

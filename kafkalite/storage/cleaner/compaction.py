@@ -204,7 +204,7 @@ class RetainedBatch(NamedTuple):
     """Whether it is not joined to others: one of a producer's last batches, or one that cannot be decoded."""
     size: int = 0
     """An upper bound of the bytes of its records, uncompressed."""
-    spans: Sequence[replacements.Span] = ()
+    hints: Sequence[replacements.Hint] = ()
     """Where the replacements of its removed records are."""
 
     @property
@@ -233,9 +233,9 @@ def filter_batch(
     # A record stays unless its key has a later offset. `map` keeps these two loops over all records in C.
     latest_offsets = list(map(latest.offsets.get, columns.keys, repeat(-1)))
     keep_mask = list(map(le, latest_offsets, columns.offsets))
-    # A span pairs a removed record's offset with the offset after the record that supersedes it. From the spans, a
+    # A hint pairs a removed record's offset with the offset after the record that supersedes it. From the hints, a
     # reader that compaction overtakes learns how far it must read to miss no key.
-    spans = replacements.of_batch(columns.offsets, latest_offsets)
+    hints = replacements.of_batch(columns.offsets, latest_offsets)
 
     has_horizon = bool(envelope.attributes & DELETE_HORIZON)
     horizon_ms = None
@@ -255,7 +255,7 @@ def filter_batch(
     survivors = _select(columns, keep_mask)
     gains_horizon = horizon_ms is not None and not has_horizon
     is_changed = survivors is not columns or envelope.is_transactional or gains_horizon
-    return RetainedBatch(row, envelope, survivors, is_changed, horizon_ms, is_separate, size_of(survivors), spans)
+    return RetainedBatch(row, envelope, survivors, is_changed, horizon_ms, is_separate, size_of(survivors), hints)
 
 
 def size_of(columns: Columns) -> int:
@@ -500,7 +500,7 @@ def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, force: 
 
 
 def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, settings: Mapping[str, Any]) -> int:
-    """Return when a log is worth compacting, unless it changes. Its *dirty* batches are those not compacted yet.
+    """Return when a log is worth compacting, unless it changes. Its dirty batches are those not compacted yet.
 
     That is when tombstones expire, when the first dirty batch has waited for `max_compaction_lag_ms`, or when enough
     dirty batches are past `min_compaction_lag_ms`, whichever comes first.
@@ -551,7 +551,7 @@ class _LogCompaction:
         self._now_ms = clock.now_ms()
 
         self.removed_count = 0
-        self._unsaved_spans: list[replacements.Span] = []
+        self._unsaved_hints: list[replacements.Hint] = []
         """Where the replacements of removed records are, as far as the index does not have that yet."""
         self._read_error: KafkaliteError | None = None
         """The error that stopped the first pass, if a batch cannot be read."""
@@ -637,7 +637,7 @@ class _LogCompaction:
             self._commit(pending_copies)
 
     def _retained_batches(self, latest: KeyOffsetMap, end: int) -> Iterator[RetainedBatch]:
-        """Yield what survives of each batch before `end`. Update `removed_count`, the spans and the horizon."""
+        """Yield what survives of each batch before `end`. Update `removed_count`, the hints and the horizon."""
         remembered = self._engine.read_index(index.remembered_batches, self._log_id)
         delete_retention_ms = self._settings["delete_retention_ms"]
         horizons: set[int] = set()
@@ -651,7 +651,7 @@ class _LogCompaction:
             retained_batch = filter_batch(log_batch, latest, remembered, self._now_ms, delete_retention_ms)
             if retained_batch.is_changed:
                 self.removed_count += retained_batch.envelope.count - len(retained_batch.columns.values)
-            self._unsaved_spans += retained_batch.spans
+            self._unsaved_hints += retained_batch.hints
             if retained_batch.horizon_ms is not None:
                 horizons.add(retained_batch.horizon_ms)
             yield retained_batch
@@ -663,10 +663,10 @@ class _LogCompaction:
             self._horizon_ms = max(near_horizons, default=min(horizons))
 
     def _commit(self, copies: Sequence[Copy]) -> None:
-        # The spans are stored first, because a reader that finds records missing looks up their replacements there.
-        if spans := replacements.reduced(self._unsaved_spans):
-            self._engine.write_index(lambda transaction: replacements.add(transaction, self._log_id, spans))
-            self._unsaved_spans.clear()
+        # The hints are stored first, because a reader that finds records missing looks up their replacements there.
+        if hints := replacements.reduced(self._unsaved_hints):
+            self._engine.write_index(lambda transaction: replacements.add(transaction, self._log_id, hints))
+            self._unsaved_hints.clear()
 
         if not self._try_commit(copies):
             for copy in copies:

@@ -23,7 +23,7 @@ def remove_before(engine: Engine, starts: Mapping[int, int], topic: TopicState |
         nonlocal removed_count
         transaction = snapshot.lmdb_transaction
         if topic is not None:
-            catalog.revalidate(transaction, topic, catalog.NO_EPOCH)
+            catalog.revalidate(transaction, topic, catalog.NO_VERSION)
 
         removed_count = 0  # The commit may call this function more than once.
         facts = []

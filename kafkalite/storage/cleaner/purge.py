@@ -9,7 +9,8 @@ A removal only makes records unreadable. After a forced cleaning, a purge has th
        The other internal logs have no users' records; they are rewritten only to empty such a segment, or one in
        which their own dead frames waste much space
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
-       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are only reported
+       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are only
+       reported
 
 The index and its checkpoints have keys, but never a value or a header.
 
@@ -261,7 +262,7 @@ class Purge:
     def _live_bytes_by_log(self, number: int) -> Counter[int]:
         """Return the bytes of a segment's live frames, by log id."""
         live_bytes: Counter[int] = Counter()
-        # In the cleaner's tables of the index (the ledger), a *share* is the part of a segment that one log occupies.
+        # The ledger has a segment share for each log with frames in the segment.
         for key, value in published.table(self._engine, ledger.key_of(ledger.SHARES, number)):
             _, _, log_id, _ = ledger.SHARE_KEY.unpack(key)
             size, _ = ledger.SHARE_ROW.unpack(value)
@@ -335,11 +336,11 @@ class Purge:
         The caller holds SPARE, the lock under which segments are prepared and removed.
         """
         engine = self._engine
-        engine.unseal()
+        engine.prepare_to_write()
         *finished_parts, last_part = current_parts(engine.positions, engine.journal)
         indexed_segments = published.segment_sizes(engine).keys()
-        extents = engine.journal.segments.extents()
-        sizes = {extent.number: extent.size for extent in extents if extent.number < last_part.header.number}
+        regions = engine.journal.segments.regions()
+        sizes = {region.number: region.size for region in regions if region.number < last_part.header.number}
 
         mapped_segments = engine.journal.remove(sizes.keys() - indexed_segments)
         if mapped_segments:

@@ -14,8 +14,8 @@ For example, with segments of 64 MiB, of which the last one is still being writt
 
 1. Read each segment's live bytes from the ledger (`usage_before`).
 2. Choose the emptiest segments (`worth_moving`), and copy their live batches, which keep their offsets (`relocate`).
-3. If only an internal log keeps segments alive (`worth_rewriting`), append its state rows again, and raise its log start
-   offset past the old records (`rewrite`). If another process writes in between, the later record wins. Recovery
+3. If only an internal log keeps segments alive (`worth_rewriting`), append its state rows again, and raise its log
+   start offset past the old records (`rewrite`). If another process writes in between, the later record wins. Recovery
    ignores the old records even if their segment still exists, because the segment with a newer one may be gone.
 4. Free the dead segments that are not retained, and that lie wholly before the durable and published positions.
 
@@ -483,7 +483,7 @@ def _commit_copies(engine: Engine, copies: Iterable[Copy]) -> None:
 def _live_batches(engine: Engine, number: int) -> Iterator[tuple[int, BatchRow]]:
     """Yield the users' batches that the ledger has counted in a segment, with their log ids.
 
-    The index cannot list batches by segment. But the ledger has each log's *share* of the segment, which says from
+    The index cannot list batches by segment. But the ledger has each log's share of the segment, which says from
     which offset to search the log, and how many bytes there are to find.
     """
     shares = list(published.table(engine, ledger.key_of(ledger.SHARES, number)))
@@ -695,7 +695,7 @@ def _free_dead_segments(engine: Engine, usage: SegmentUsage, *, evicts: bool) ->
 
 def _remove_segments(engine: Engine, dead: Mapping[int, int], retained: Collection[int]) -> FreedSpace:
     """Remove dead segments, given with their sizes. The `retained` ones are dead too, but stay."""
-    engine.unseal()
+    engine.prepare_to_write()
 
     # The segments leave the path first, so that recovery never looks for a missing one. After an interrupted cleaning,
     # a dead segment may be off the path already. So each walk along the path starts at a live one.
@@ -715,7 +715,7 @@ def _remove_segments(engine: Engine, dead: Mapping[int, int], retained: Collecti
 
 
 def _unlink_before(journal: Journal, header: Header, dead: Collection[int], retained: Collection[int]) -> None:
-    """Take the dead segments between a live segment's `header` and the previous live segment off the journal's path."""
+    """Take the dead segments between a live segment's `header` and the previous live segment off the journal path."""
     while True:
         previous_end = header.previous
         number = segment.number_of(previous_end.position)

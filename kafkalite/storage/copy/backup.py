@@ -20,7 +20,7 @@ The backup keeps the store's id. The id is in each segment's header, whose check
 another id every frame would need another hash, and the copy would not have the original bytes. The superblock still
 detects a stale index next to a restored file. It names journal and index by device and inode. The index is trusted only
 if both its tail and its chain match the clean end, and the chain covers all history. Later segments of the source,
-mixed into a restored directory, come after the seal and do not count.
+mixed into a restored directory, come after the clean end and do not count.
 
 The copy is not checked further: use `check` on the backup. The cleaner continues meanwhile, but keeps the segments
 that are still to be copied (`retained`).
@@ -92,7 +92,7 @@ def _attempt(engine: Engine, place: Place, progress: Progress) -> BackupReport:
                 source_superblock = superblock_of(engine)
                 report = _copy_journal(engine, retained, staging, positions, progress)
 
-            _seal(staging, source_superblock, positions)
+            _write_clean_end(staging, source_superblock, positions)
             permissions.apply_access(staging.directory, access)
             rename_into_place(staging, place)
     return report._replace(path=place.path)
@@ -268,15 +268,15 @@ def superblock_of(engine: Engine) -> Superblock:
         return superblock.read_existing(fd, str(place.path))
 
 
-def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
+def _write_clean_end(staging: Place, source: Superblock, positions: Positions) -> None:
     """Write into index and superblock that the backup is complete, on disk, and closed."""
     with contextlib.closing(Index(staging.index)) as environment:
         tail = positions.tail
         # The segment that the source has prepared is not copied.
-        sealed_positions = positions._replace(durable=tail, published=tail, flush_failed=0, spare_size=0)
+        final_positions = positions._replace(durable=tail, published=tail, flush_failed=0, spare_size=0)
 
         def write(transaction: lmdb.Transaction) -> None:
-            index.write_positions(transaction, sealed_positions)
+            index.write_positions(transaction, final_positions)
             # Tests inject faults here. Otherwise the call does nothing.
             disk.fault_point("index commit")
 
@@ -291,11 +291,11 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
 
         last_number = segment.number_of(tail)
         if source.era_segment > last_number:
-            # A writer has unsealed the source, and begun an era that the snapshot does not have.
+            # A writer has marked the source as open, and begun an era that the snapshot does not have.
             source = source._replace(era=positions.era, era_segment=last_number)
 
-        sealed = source._replace(
-            state=SuperblockState.SEALED,
+        closed_block = source._replace(
+            state=SuperblockState.CLOSED_CLEANLY,
             boot_id=disk.boot_id(),
             device=device,
             pid_namespace=disk.pid_namespace(),
@@ -305,13 +305,13 @@ def _seal(staging: Place, source: Superblock, positions: Positions) -> None:
             tail=tail,
             tail_chain=positions.chain,
             index_size=disk.path_size(staging.index),
-            index_digest=0,  # A sealed source has the digest of its own index.
+            index_digest=0,  # A cleanly closed source has the digest of its own index.
             copy=0,  # The backup of a replica is not a replica.
             epoch=0,
             session=0,
         )
-        for generation in (1, 2):  # Both slots are written, in case one is damaged later.
-            superblock.write(fd, sealed._replace(generation=generation))
+        for write_number in (1, 2):  # Both halves are written, in case one is damaged later.
+            superblock.write(fd, closed_block._replace(write_number=write_number))
 
 
 # The journal

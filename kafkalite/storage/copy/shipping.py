@@ -250,16 +250,16 @@ class StoreBuilder:
 
         The store is not a replica, and begins an era after `era`. Raises `CorruptRecordError`.
 
-        `end` is where the pieces end. The superblock records it, as it does when a store is closed cleanly ("sealed").
+        `end` is where the pieces end. The superblock records it, as it does when a store is closed cleanly.
         """
         if not self._headers:
             raise CorruptRecordError("the backup's snapshot has no segment")
 
         # This superblock names no index, so opening the store derives one.
         first_header = self._headers[0]
-        sealed = Superblock(
-            state=SuperblockState.SEALED,
-            generation=0,
+        closed_block = Superblock(
+            state=SuperblockState.CLOSED_CLEANLY,
+            write_number=0,
             store_id=first_header.store_id,
             boot_id=opening.NO_BOOT_ID,
             device=0,
@@ -275,13 +275,13 @@ class StoreBuilder:
         )
         with disk.translated(f"cannot restore {self._place.path}"):
             fd = self._switch_file(self._staging.file)
-            for generation in (1, 2):  # Both slots are written, in case one is damaged later.
-                superblock.write(fd, sealed._replace(generation=generation))
+            for write_number in (1, 2):  # Both halves are written, in case one is damaged later.
+                superblock.write(fd, closed_block._replace(write_number=write_number))
             self.close()
 
             engine = open_engine(self._staging.path)
             with contextlib.closing(engine):
-                engine.unseal()  # This begins the new era.
+                engine.prepare_to_write()  # This begins the new era.
                 report = check_open_store(engine, progress)
                 if not report.ok:
                     raise CorruptRecordError(f"the restored store fails its check: {report}")

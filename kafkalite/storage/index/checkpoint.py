@@ -124,12 +124,12 @@ def take(
 ) -> None:
     """Take a checkpoint, while others append.
 
-    `flush(position)` returns when the journal is on disk up to that position. `room` claims the disk space.
+    `flush(position)` returns when the journal is on disk up to that position. `room` grants the disk space.
     Raises `StoreBusyError` if another process is taking one, and `FileNotFoundError` after a concurrent `remove`.
     """
     unfinished = place.run / place.checkpoint.name
     with TaskLock(place.file, CHECKPOINT, timeout=0):
-        # The file is created before the space is claimed, so that `remove` can cancel any checkpoint that has a claim.
+        # The file is created before the space is granted, so that `remove` can cancel any checkpoint that has a grant.
         fd = disk.open_file(unfinished, write=True, create=place.access())
         try:
             disk.truncate(fd, 0)

@@ -285,12 +285,12 @@ class Index:
         self.is_closed = False
 
         self._page: SharedPage | None = None
-        self._retirements: Sequence[int] = (0,)
-        """One counter, in the shared page: how often this replica was retired, that is, replaced or moved."""
-        self._known_retirements = 0
+        self._withdrawals: Sequence[int] = (0,)
+        """One counter, in the shared page: how often this replica was withdrawn, that is, replaced or moved."""
+        self._known_withdrawals = 0
         """The value of that counter when the page was attached."""
-        self.on_retired: Callable[[], object] = do_nothing
-        """Called before `refuse_retired` raises, perhaps under `reading`."""
+        self.on_withdrawn: Callable[[], object] = do_nothing
+        """Called before `refuse_withdrawn` raises, perhaps under `reading`."""
 
         self._positions_at_close: Positions | None = None
         self._pages_at_last_check = 0
@@ -303,7 +303,7 @@ class Index:
         self.on_disk_full: Callable[[], bool] = never
         """Frees space for the index, and returns whether it could."""
         self.before_write: Callable[[], object] = do_nothing
-        """Called under WRITE before a write transaction begins. It unseals the store (`storage.unsealing`)."""
+        """Called under WRITE before a write transaction begins. It marks the store as open (`storage.first_write`)."""
 
     def close(self) -> None:
         """Close, once no transaction of this process is open; keep the journal's last positions."""
@@ -312,7 +312,7 @@ class Index:
                 return
 
             # The shared page is closed next.
-            self._retirements = tuple(self._retirements)
+            self._withdrawals = tuple(self._withdrawals)
             self._table_words = (0,)
             try:
                 with contextlib.suppress(StoreFailedError, StoreGoneError), self.snapshot() as transaction:
@@ -322,19 +322,19 @@ class Index:
                 self.is_closed = True
                 self.map.close()
 
-    def retire(self) -> None:
+    def withdraw(self) -> None:
         """Close, and raise `StoreGoneError` from now on."""
-        self._known_retirements = -1  # The counter never has this value.
+        self._known_withdrawals = -1  # The counter never has this value.
         self.close()
 
-    def is_retired(self) -> bool:
-        """Return whether this is a replica that was retired since it was opened; see `storage.retirement`."""
-        return self._retirements[0] != self._known_retirements
+    def is_withdrawn(self) -> bool:
+        """Return whether this is a replica that was withdrawn since it was opened; see `storage.withdrawal`."""
+        return self._withdrawals[0] != self._known_withdrawals
 
-    def refuse_retired(self) -> None:
-        """Raise `StoreGoneError` if `is_retired`."""
-        if self.is_retired():
-            self.on_retired()
+    def refuse_withdrawn(self) -> None:
+        """Raise `StoreGoneError` if `is_withdrawn`."""
+        if self.is_withdrawn():
+            self.on_withdrawn()
             raise StoreGoneError(
                 f"the replica {self.path.parent} was replaced by a copy from the leader, or moved, while it was open: "
                 "close the store, and open it again when its host has received the copy"
@@ -503,10 +503,10 @@ class Index:
                 del owned
 
     def attach(self, page: SharedPage) -> None:
-        """Set the page that all processes share, which has the flushed position and the count of retirements."""
+        """Set the page that all processes share, which has the flushed position and the count of withdrawals."""
         self._page = page
-        # One statement, because the index counts as retired whenever these two differ.
-        self._retirements, self._known_retirements = page.retirements, page.retirements[0]
+        # One statement, because the index counts as withdrawn whenever these two differ.
+        self._withdrawals, self._known_withdrawals = page.withdrawals, page.withdrawals[0]
 
     def visible_positions(self, transaction: lmdb.Transaction) -> Positions:
         """Return the journal's positions for readers: they include flushes that the index does not have yet."""
@@ -712,8 +712,8 @@ class Index:
         if self._table_words[STATE_WORD] and not self._is_watching:
             self._start_watching()
 
-        # The second condition is `not self.is_retired()`, inlined because every read starts here.
-        while not self.is_closed and self._retirements[0] == self._known_retirements:
+        # The second condition is `not self.is_withdrawn()`, inlined because every read starts here.
+        while not self.is_closed and self._withdrawals[0] == self._known_withdrawals:
             try:
                 return self.begin()
             except lmdb.Error as error:
@@ -785,8 +785,8 @@ class Index:
             clock.sleep(min(READER_PAUSE, deadline.left()))
 
     def _closed_error(self) -> ClosedError:
-        """Return the error for using a closed index. If it was retired, raise `StoreGoneError` instead."""
-        self.refuse_retired()
+        """Return the error for using a closed index. If it was withdrawn, raise `StoreGoneError` instead."""
+        self.refuse_withdrawn()
         return ClosedError(f"the store of {self.path} has been closed: open it again")
 
     def sync(self) -> None:
@@ -864,7 +864,7 @@ def read_positions(transaction: lmdb.Transaction) -> Positions:
     return _new_positions(Positions, _unpack_positions(row))
 
 
-def catalog_epoch(transaction: lmdb.Transaction) -> int:
+def catalog_version(transaction: lmdb.Transaction) -> int:
     """Return `Positions.catalog`, at a third of the cost of all fields."""
     return int.from_bytes(transaction.get(POSITIONS, b"")[_CATALOG_FIELD])
 

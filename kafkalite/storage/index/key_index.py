@@ -130,7 +130,7 @@ def entries_of(log_id: int, sealed: SealedBatch, base_offset: int, prepared: Pre
 
     Raises `UnsupportedError` for a batch of a Kafka client's transaction.
 
-    A *sealed* batch is encoded, but has no offset yet. Its records are decoded from offset 0, and shifted afterward.
+    A sealed batch has no offset yet. Its records are decoded from offset 0, and shifted afterward.
     """
     attributes = sealed.fields[1]  # The low byte of the attributes has all flags that matter here.
 
@@ -380,7 +380,7 @@ def _read_if_intact(journal: Journal, log_id: int, row: BatchRow) -> memoryview 
 
 
 class KeyIndexBuilder:
-    """Indexes the existing records of logs, one *chunk* of a few batches in each transaction.
+    """Indexes the existing records of logs, one chunk of a few batches in each transaction.
 
     `log_ids` is in the order of the partitions.
 
@@ -522,11 +522,11 @@ def log_ids(transaction: lmdb.Transaction) -> set[int]:
     """Return the logs that have batches, of all topics that have a key index."""
     indexed_logs = set()
     for name in catalog.topic_names(transaction):
-        topic = catalog.read_topic(transaction, name, catalog.NO_EPOCH)
+        topic = catalog.read_topic(transaction, name, catalog.NO_VERSION)
         if not topic or not topic.settings["key_index"]:
             continue
 
-        # An extent is a range of the topic's log ids. `next_log` skips the logs that have no batch.
+        # `next_log` skips the logs that have no batch.
         for first_log, count in topic.extents:
             log_id = index.next_log(transaction, index.BATCHES, first_log)
             while log_id and log_id < first_log + count:

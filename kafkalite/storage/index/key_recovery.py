@@ -171,7 +171,7 @@ def _remove_missing(target: Index, log_id: int, missing: Sequence[OffsetRange], 
 class _MissingEntries:
     """The entries whose offsets lie in some ranges.
 
-    A search among a million ranges is slow. So a set of the *blocks* of entries that they touch excludes most first.
+    A search among a million ranges is slow. So a set of the blocks of entries that they touch excludes most first.
     """
 
     def __init__(self, ranges: Iterable[OffsetRange]) -> None:

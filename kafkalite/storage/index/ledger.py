@@ -133,7 +133,7 @@ def owner(transaction: lmdb.Transaction, log_id: int) -> TopicState | None:
     if key is None:
         return None
 
-    topic = catalog.read_topic(transaction, key[_LOG_ID_SIZE:].decode(), catalog.NO_EPOCH)
+    topic = catalog.read_topic(transaction, key[_LOG_ID_SIZE:].decode(), catalog.NO_VERSION)
     if topic is None or not topic.has_log(log_id):
         return None
     return topic

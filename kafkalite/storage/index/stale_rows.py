@@ -22,16 +22,16 @@ from kafkalite.storage.journal.segment import position_of
 
 
 class _LogSet:
-    """A set of logs, as extents: [first log id, count]."""
+    """A set of logs, as log ranges: [first log id, count]."""
 
-    def __init__(self, extents: Sequence[list[int]]) -> None:
-        ordered = sorted(extents)
+    def __init__(self, log_ranges: Sequence[list[int]]) -> None:
+        ordered = sorted(log_ranges)
         self._firsts = [first for first, _ in ordered]
         self._ends = [first + count for first, count in ordered]
 
     def __contains__(self, log_id: int) -> bool:
-        extent_number = bisect_right(self._firsts, log_id) - 1
-        return extent_number >= 0 and log_id < self._ends[extent_number]
+        log_range_number = bisect_right(self._firsts, log_id) - 1
+        return log_range_number >= 0 and log_id < self._ends[log_range_number]
 
 
 class StaleRows:
@@ -39,18 +39,18 @@ class StaleRows:
 
     def __init__(self, transaction: lmdb.Transaction) -> None:
         next_log = index.fact(transaction, "next_log") or FIRST_USER_LOG
-        internal_extent = [0, FIRST_USER_LOG]
+        internal_log_range = [0, FIRST_USER_LOG]
         # Logs that are not allocated yet cannot have been deleted, and may get a key index.
-        future_extent = [next_log, LOG_ID_LIMIT - next_log]
-        extents = [internal_extent, future_extent]
-        indexed_extents = [future_extent]
+        future_log_range = [next_log, LOG_ID_LIMIT - next_log]
+        log_ranges = [internal_log_range, future_log_range]
+        indexed_log_ranges = [future_log_range]
         for _, value in index.rows(transaction, index.TOPICS):
             topic = msgpack.unpackb(value)
-            extents += topic["logs"]
+            log_ranges += topic["logs"]
             if topic["settings"].get("key_index"):
-                indexed_extents += topic["logs"]
-        self._logs = _LogSet(extents)
-        self._with_key_index = _LogSet(indexed_extents)
+                indexed_log_ranges += topic["logs"]
+        self._logs = _LogSet(log_ranges)
+        self._with_key_index = _LogSet(indexed_log_ranges)
 
         self._transaction = transaction
         newest_segment = max(index.segment_sizes(transaction), default=0)

@@ -30,7 +30,7 @@ from kafkalite.runtime import interrupts
 from kafkalite.runtime.noop import never
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.frame import Frame
-from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT, Extent, Header, JournalEnd, OpenSegment, Segments
+from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT, Header, JournalEnd, OpenSegment, Region, Segments
 from kafkalite.system import background, clock, disk
 
 MAX_MAPS: Final = 128
@@ -470,9 +470,9 @@ class Journal:
             return self.header(number + 1)
         except CorruptRecordError:
             # The numbers of segments may have gaps.
-            for extent in self.segments.extents():
-                if extent.header and number < extent.number <= last_number:
-                    return extent.header
+            for region in self.segments.regions():
+                if region.header and number < region.number <= last_number:
+                    return region.header
             return None
 
     # Scanning
@@ -535,11 +535,11 @@ class Journal:
         number = segment.number_of(start)
         return valid_frames(self._segment_data(start), number, segment.byte_of(start))
 
-    def search_headless(self, extent: Extent) -> Iterator[Frame]:
+    def search_headless(self, region: Region) -> Iterator[Frame]:
         """Yield every valid frame in a range whose segment header is damaged."""
-        return valid_frames(self._map_extent(extent), extent.number)
+        return valid_frames(self._map_region(region), region.number)
 
-    def claimed_durable(self, extent: Extent) -> int:
+    def claimed_durable(self, region: Region) -> int:
         """Return the highest `durable` position of whatever looks like a frame in a range, or 0.
 
         The frames are not verified, because that would require the number of their segment.
@@ -547,7 +547,7 @@ class Journal:
         Each frame states how far the journal was on disk when it was written. If that is after the end that a recovery
         has found, durable records are missing.
         """
-        data = self._map_extent(extent)
+        data = self._map_region(region)
         max_durable = 0
         byte = disk.find(data, frame.MAGIC, 0)
         while byte >= 0 and byte + frame.HEADER_SIZE <= len(data):
@@ -557,18 +557,18 @@ class Journal:
             byte = disk.find(data, frame.MAGIC, byte + 1)
         return max_durable
 
-    def _map_extent(self, extent: Extent) -> memoryview | bytes:
+    def _map_region(self, region: Region) -> memoryview | bytes:
         """Return as much of a range as its file has. Unlike `_map`, this needs no valid header."""
         if self.segments.is_single_file:
             file = self.segments.root.file()
         else:
-            _, _, file = self.segments.open(extent.number, write=False)
+            _, _, file = self.segments.open(region.number, write=False)
 
-        available_bytes = max(0, disk.file_size(file.fd) - extent.start)
-        size = min(extent.size, available_bytes)
+        available_bytes = max(0, disk.file_size(file.fd) - region.start)
+        size = min(region.size, available_bytes)
         if not size:
             return b""
-        return disk.map_read_only(file.fd, extent.start, size)
+        return disk.map_read_only(file.fd, region.start, size)
 
     # Lifecycle
 

@@ -3,11 +3,11 @@
 An overlay copies a file on its first write. A mount of the store's file alone hides the files next to it.
 
 A FUSE mount, such as mergerfs or bindfs, shows the same files with separate locks and memory maps. So whoever gets sole
-access to a store creates a mount record. Then it looks for the claims of other mounts. Of two that begin at the same
+access to a store creates a mount record. Then it looks for the records of other mounts. Of two that begin at the same
 moment, at least one sees the other, and is refused. All paths without FUSE count as one mount, so they never refuse
 each other.
 
-A user may delete the index directory with its claim. Then only an open superblock still names the mount.
+A user may delete the index directory with its mount record. Then only an open superblock still names the mount.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from kafkalite.system import disk, machine
 from kafkalite.system.locks import RECOVER, shared_lock
 
 TIMEOUT = 60.0
-CLAIM_NAME: Final = re.compile(r"mount-([0-9a-f]{32})-([0-9a-f]{1,8})-([0-9a-f]{1,16})")
+MOUNT_RECORD_NAME: Final = re.compile(r"mount-([0-9a-f]{32})-([0-9a-f]{1,8})-([0-9a-f]{1,16})")
 """The fields of a `_Mount`, in hexadecimal."""
 _DIRECT: Final = 0
 """Takes the place of the device for all paths without FUSE."""
@@ -71,7 +71,7 @@ class _Mount(NamedTuple):
     number: int = 0
     """What distinguishes a FUSE mount from a later one with the same device; 0 if unknown."""
 
-    def claim_path(self, place: Place) -> Path:
+    def record_path(self, place: Place) -> Path:
         return place.index_directory / f"mount-{self.boot_id.hex()}-{self.device:x}-{self.number:x}"
 
     def excludes(self, own: "_Mount") -> bool:
@@ -87,21 +87,21 @@ class _Mount(NamedTuple):
         return current_number != 0 and self.number in (0, current_number)
 
 
-def claim(place: Place, fd: int, undo: contextlib.ExitStack) -> None:
-    """With sole access: claim the store for the mount of `fd`, or raise `StoreLocationError`. `undo` releases it."""
+def register(place: Place, fd: int, undo: contextlib.ExitStack) -> None:
+    """With sole access: create a record of the mount of `fd`, or raise `StoreLocationError`. `undo` releases it."""
     own = _own_mount(fd)
     undo.callback(release, place, fd)
 
     # Preparing the directory may discard it, so a store that is in use is refused before that.
-    _refuse_claimed(place, own)
+    _refuse_other_mounts(place, own)
     access = place.access()
     index_directory.prepare_directory(place, access)
-    if own not in _claims(place):
-        disk.close(disk.open_file(own.claim_path(place), write=True, create=access))
+    if own not in _recorded_mounts(place):
+        disk.close(disk.open_file(own.record_path(place), write=True, create=access))
 
-    for mount in _refuse_claimed(place, own):
+    for mount in _refuse_other_mounts(place, own):
         if mount != own:
-            _remove_claim(place, mount)
+            _remove_record(place, mount)
 
     # Opening the file again makes FUSE drop the contents that it has cached. Damage is left for the caller to report.
     with disk.opened(place.file, write=False) as new_fd, contextlib.suppress(CorruptRecordError, NotAStoreError):
@@ -109,12 +109,12 @@ def claim(place: Place, fd: int, undo: contextlib.ExitStack) -> None:
 
 
 def release(place: Place, fd: int) -> None:
-    """With sole access: remove the claim of the mount of `fd`."""
+    """With sole access: remove the record of the mount of `fd`."""
     own = _own_mount(fd)
-    for mount in _claims(place):
-        # The process that made the claim may have been in a container that shows no boot id or mount number.
+    for mount in _recorded_mounts(place):
+        # The process that made the mount record may have been in a container that shows no boot id or mount number.
         if mount.device == own.device:
-            _remove_claim(place, mount)
+            _remove_record(place, mount)
 
 
 def refuse_open_elsewhere(place: Place, fd: int, block: Superblock | None) -> None:
@@ -139,30 +139,30 @@ def _own_mount(fd: int) -> _Mount:
     return _mount_of(disk.boot_id(), device, disk.mount_number(fd))
 
 
-def _claims(place: Place) -> list[_Mount]:
-    """List the claims. FUSE caches the result of looking up one name, but not a listing."""
+def _recorded_mounts(place: Place) -> list[_Mount]:
+    """List the mount records. FUSE caches the result of looking up one name, but not a listing."""
     names = []
     with interrupts.suppress(FileNotFoundError, PermissionError):
         if place.index_directory.is_dir():  # In the old layout, this is a file.
             names = [path.name for path in place.index_directory.iterdir()]
 
-    matches = filter(None, map(CLAIM_NAME.fullmatch, names))
+    matches = filter(None, map(MOUNT_RECORD_NAME.fullmatch, names))
     return [_Mount(bytes.fromhex(match[1]), int(match[2], 16), int(match[3], 16)) for match in matches]
 
 
-def _refuse_claimed(place: Place, own: _Mount) -> list[_Mount]:
-    """Raise `StoreLocationError` if a claim excludes this mount. Otherwise return all claims."""
-    claims = _claims(place)
-    for mount in claims:
+def _refuse_other_mounts(place: Place, own: _Mount) -> list[_Mount]:
+    """Raise `StoreLocationError` if a mount record excludes this mount. Otherwise return all mount records."""
+    recorded_mounts = _recorded_mounts(place)
+    for mount in recorded_mounts:
         if mount.excludes(own):
             raise _other_mount_error(place, mount)
-    return claims
+    return recorded_mounts
 
 
-def _remove_claim(place: Place, mount: _Mount) -> None:
+def _remove_record(place: Place, mount: _Mount) -> None:
     # In a directory such as /tmp, another user's file cannot be deleted.
     with contextlib.suppress(StorePermissionError):
-        disk.unlink(mount.claim_path(place))
+        disk.unlink(mount.record_path(place))
 
 
 def _other_mount_error(place: Place, mount: _Mount) -> StoreLocationError:

@@ -93,8 +93,8 @@ class Place(NamedTuple):
         return self.index.with_name(self.index.name + "-lock")
 
     @property
-    def index_seal(self) -> Path:
-        """The file that identifies an index that was rebuilt for a sealed store: see `storage.opening`."""
+    def index_superblock(self) -> Path:
+        """The file that identifies an index that was rebuilt for a cleanly closed store: see `storage.opening`."""
         return self.index.with_name(self.index.name + "-seal")
 
     @property
@@ -114,7 +114,7 @@ class Place(NamedTuple):
     @property
     def index_files(self) -> tuple[Path, ...]:
         """The files that a store can create again from its journal."""
-        return self.index, self.index_lock, self.index_seal, self.checkpoint, self.reserve
+        return self.index, self.index_lock, self.index_superblock, self.checkpoint, self.reserve
 
     def upload_state(self, destination: str) -> Path:
         """Return the file of one continuous backup: see `storage.journal.upload_state`."""

@@ -77,8 +77,8 @@ def finish(place: Place) -> bool:
     return True
 
 
-def replace(place: Place, retired_place: Place, release: Callable[[], object]) -> None:
-    """Move a store to `retired_place`, and its replacement to its path.
+def replace(place: Place, kept_place: Place, release: Callable[[], object]) -> None:
+    """Move a store to `kept_place`, and its replacement to its path.
 
     The caller has sole access to the store. `release` ends that, and closes the last of its files.
     """
@@ -88,9 +88,9 @@ def replace(place: Place, retired_place: Place, release: Callable[[], object]) -
             disk.flush_directory(place.path.parent)
             release()
 
-            disk.rename_new(place.path, retired_place.path)
+            disk.rename_new(place.path, kept_place.path)
             if not place.is_directory:
-                _retire_index(place, retired_place)
+                _move_index_aside(place, kept_place)
         except Exception:
             # If this fails too, the intent file stays, and the next process completes the replacement.
             with interrupts.suppress(KafkaliteError, OSError):
@@ -99,11 +99,11 @@ def replace(place: Place, retired_place: Place, release: Callable[[], object]) -
         _complete(place)
 
 
-def _retire_index(place: Place, retired_place: Place) -> None:
+def _move_index_aside(place: Place, kept_place: Place) -> None:
     """Take a single file's index away from its path. A damaged original keeps it, and can only be read with it."""
-    if retired_place.path != place.vacuumed and disk.exists(place.index):
-        index_directory.create(retired_place, retired_place.access())
-        disk.rename(place.index, retired_place.index)
+    if kept_place.path != place.vacuumed and disk.exists(place.index):
+        index_directory.create(kept_place, kept_place.access())
+        disk.rename(place.index, kept_place.index)
     for index_file in place.index_files:
         disk.unlink(index_file)
 

@@ -71,7 +71,7 @@ HEADER_SIZE: Final = 96
 UNIT: Final = 4096
 """Sizes and starts of segments are multiples of this."""
 FIRST_SIZE: Final = 512 * KIB
-"""The size of the first regular segment, and the minimum after a full segment. A segment below it is *small*."""
+"""The size of the first regular segment, and the minimum after a full segment. A segment below it is small."""
 SMALL_SIZE: Final = 40 * KIB
 """The size of the segment with which a store is created, so that one with a few records can be mailed or committed."""
 SMALL_ERA_SIZE: Final = 8 * KIB
@@ -206,7 +206,7 @@ def min_size_for(needed: int) -> int:
     return next_size(0, needed, 0)
 
 
-class Extent(NamedTuple):
+class Region(NamedTuple):
     """Where a segment lies: bytes [start, start + size) of a file."""
 
     number: int
@@ -232,7 +232,7 @@ class Segments(Protocol):
     changes: memoryview
     """A counter in item 0: when it changes, open segments must be opened again. It changes under the SPARE lock."""
 
-    def extents(self) -> list[Extent]:
+    def regions(self) -> list[Region]:
         """Return all segments of the store, by number. `header` is None without a valid header of this store."""
 
     def open(self, number: int, *, write: bool) -> OpenSegment:
@@ -334,15 +334,15 @@ class DirectorySegments:
         identity = disk.entry_identity(fd, file.name)
         self.root = Root(self._directory, fd, lambda fd: disk.entry_identity(fd, file.name) == identity)
 
-    def extents(self) -> list[Extent]:
+    def regions(self) -> list[Region]:
         root = self.root.verified()
-        extents = []
+        regions = []
         for name in sorted(filter(FILE_NAME.fullmatch, disk.names_in(root.fd))):
             with interrupts.suppress(FileNotFoundError):  # The cleaner may remove a segment after the listing.
-                extents.append(self._read_extent(root.fd, name))
-        return extents
+                regions.append(self._read_region(root.fd, name))
+        return regions
 
-    def _read_extent(self, directory_fd: int, name: str) -> Extent:
+    def _read_region(self, directory_fd: int, name: str) -> Region:
         path = self._directory / name
         number = int(path.stem)
         with disk.opened(path, write=False, directory=directory_fd) as fd:
@@ -353,7 +353,7 @@ class DirectorySegments:
             raise CorruptRecordError(
                 f"{path} says it is segment {header.number} of {header.size} bytes; the file has {size} bytes"
             )
-        return Extent(number, 0, size, header)
+        return Region(number, 0, size, header)
 
     def open(self, number: int, *, write: bool, create: bool = False) -> OpenSegment:
         """Open a segment's file if it is this store's.
@@ -474,7 +474,7 @@ UNKNOWN: Final = -1
 """The number of a range without a valid header or placeholder."""
 
 
-def walk(fd: int, store_id: bytes | None) -> Iterator[Extent]:
+def walk(fd: int, store_id: bytes | None) -> Iterator[Region]:
     """Yield all ranges of a single file, in its order. A segment may be longer than the file: then it is damaged."""
     file_size = disk.file_size(fd)
     byte = superblock.SIZE
@@ -492,17 +492,17 @@ def walk(fd: int, store_id: bytes | None) -> Iterator[Extent]:
             continue
 
         if previous_end < byte:
-            yield Extent(UNKNOWN, previous_end, byte - previous_end, None)
+            yield Region(UNKNOWN, previous_end, byte - previous_end, None)
         size = header_or_placeholder.size
         if header:
-            yield Extent(header.number, byte, size, header)
+            yield Region(header.number, byte, size, header)
         else:
-            yield Extent(header_or_placeholder.number, byte, min(size, file_size - byte), None)
+            yield Region(header_or_placeholder.number, byte, min(size, file_size - byte), None)
         byte += size
         previous_end = byte
 
     if previous_end < file_size:
-        yield Extent(UNKNOWN, previous_end, file_size - previous_end, None)
+        yield Region(UNKNOWN, previous_end, file_size - previous_end, None)
 
 
 def _after_frames(fd: int, start: int, file_size: int) -> int:
@@ -547,11 +547,11 @@ class SingleFileSegments:
         fd = disk.open_file(file, write=disk.may_write(file), is_known=True)
         self.root = Root(file, fd, lambda fd: disk.link_count(fd) > 0)
 
-    def extents(self) -> list[Extent]:
+    def regions(self) -> list[Region]:
         """Return the ranges that are not free, by number. One with a damaged header has the number `UNKNOWN`."""
-        return sorted(extent for extent in self._ranges() if extent.number != FREE)
+        return sorted(region for region in self._ranges() if region.number != FREE)
 
-    def _ranges(self) -> list[Extent]:
+    def _ranges(self) -> list[Region]:
         """Return all ranges in the file's order, and cache where the segments start. Raises `CorruptRecordError`."""
         file = self.root.file()
         changes = None
@@ -576,7 +576,7 @@ class SingleFileSegments:
             starts[number] = start
 
         # A prepared segment can be opened too, but a range with a header wins over a placeholder with its number.
-        starts_with_prepared = {extent.number: extent.start for extent in ranges if extent.number > FREE}
+        starts_with_prepared = {region.number: region.start for region in ranges if region.number > FREE}
         self._last_walk = changes, starts_with_prepared | starts
         return ranges
 
@@ -587,11 +587,11 @@ class SingleFileSegments:
             return file.fd, starts[number], file
 
         # The cache is not read again, because another thread's older walk may overwrite the result of this one.
-        candidates = [extent for extent in self._ranges() if extent.number == number]
+        candidates = [region for region in self._ranges() if region.number == number]
         if not candidates:
             raise FileNotFoundError(f"{self._path} has no segment {number}")
-        best_extent = max(candidates, key=lambda extent: extent.header is not None)
-        return file.fd, best_extent.start, file
+        best_region = max(candidates, key=lambda region: region.header is not None)
+        return file.fd, best_region.start, file
 
     def prepare(self, number: int, size: int, *, zeros: bool, is_bounded: bool = False) -> None:
         """Prepare a segment at the beginning of the first free area that is long enough, or else extend the file."""
@@ -599,7 +599,7 @@ class SingleFileSegments:
         ranges = self._ranges()
 
         # Only one segment is prepared at a time. Free any earlier one, and any range that already has this number.
-        unfinished_numbers = {extent.number for extent in ranges if extent.number == number or _is_prepared(extent)}
+        unfinished_numbers = {region.number for region in ranges if region.number == number or _is_prepared(region)}
         if unfinished_numbers:
             pinned_numbers = self.remove(unfinished_numbers)
             if pinned_numbers:
@@ -638,24 +638,24 @@ class SingleFileSegments:
         if is_reused:
             self.changes[0] += 1
 
-    def _claim(self, fd: int, ranges: Sequence[Extent], number: int, start: int, end: int) -> None:
+    def _claim(self, fd: int, ranges: Sequence[Region], number: int, start: int, end: int) -> None:
         """Turn the free bytes [start, end) into one range for segment `number`, by writing placeholders.
 
         The writes are flushed in order, so that after a power failure every range but the last still has a header.
         """
         # If a free range is split, its remainder needs a placeholder before a walk can lead there.
-        for extent in ranges:
-            extent_end = extent.start + extent.size
-            if extent.start < end < extent_end:
-                self._write_placeholder(fd, FREE, end, extent_end)
+        for region in ranges:
+            region_end = region.start + region.size
+            if region.start < end < region_end:
+                self._write_placeholder(fd, FREE, end, region_end)
                 disk.flush(fd)
 
         # If free ranges are merged, the new placeholder must be durable before the caller erases theirs.
         self._write_placeholder(fd, number, start, end)
-        if any(start < extent.start < end for extent in ranges):
+        if any(start < region.start < end for region in ranges):
             disk.flush(fd)
 
-    def _free_areas(self, fd: int, ranges: Sequence[Extent]) -> list[tuple[int, int]]:
+    def _free_areas(self, fd: int, ranges: Sequence[Region]) -> list[tuple[int, int]]:
         """Return start and end of each area of adjacent free ranges. Areas may be empty. The last one ends the file.
 
         A range without a header is free only if it is all zeros. Otherwise a repair may still find records in it.
@@ -680,7 +680,7 @@ class SingleFileSegments:
         """Free the ranges of segments. Return the numbers of those that stay because a process maps them."""
         file = self.root.verified()
         pinned_numbers: set[int] = set()
-        ranges = [extent for extent in self._ranges() if extent.number in numbers]
+        ranges = [region for region in self._ranges() if region.number in numbers]
         if not ranges:
             return pinned_numbers
 
@@ -707,9 +707,9 @@ class SingleFileSegments:
         _, disk_bytes = self._usage(self._ranges())
         return disk_bytes
 
-    def _usage(self, ranges: Sequence[Extent]) -> tuple[int, int]:
+    def _usage(self, ranges: Sequence[Region]) -> tuple[int, int]:
         """Return the size of what is not free; and the disk space, which includes free ranges that are not holes."""
-        occupied_bytes = superblock.SIZE + sum(extent.size for extent in ranges if extent.number != FREE)
+        occupied_bytes = superblock.SIZE + sum(region.size for region in ranges if region.number != FREE)
         disk_bytes = max(occupied_bytes, disk.used_bytes(self.root.current_path()))
         return occupied_bytes, disk_bytes
 
@@ -735,6 +735,6 @@ class SingleFileSegments:
         return _round_down(size)
 
 
-def _is_prepared(extent: Extent) -> bool:
+def _is_prepared(region: Region) -> bool:
     """Return whether a range of a single file is reserved for a segment that has no header yet."""
-    return extent.number > FREE and not extent.header
+    return region.number > FREE and not region.header

@@ -1,14 +1,14 @@
 """The superblock: identifies a store, and says whether its index may be trusted, before LMDB is opened.
 
-Two slots of 4 KiB at the start of the file `superblock`, or of a single-file store, are written in turn. The valid slot
-with the higher generation wins, so after a torn write the other slot is used. Big-endian:
+Two halves of 4 KiB at the start of the file `superblock`, or of a single-file store, are written in turn. The valid
+half with the higher write number wins, so after a torn write the other half is used. Big-endian:
 
     at    size  field
        0     8  magic             b"kafkalit"
        8     2  format version    2; any other is refused
       10     1  state             1 open, 2 closed cleanly, 3 failed (a failed flush could not be rewritten)
       11     5  zero
-      16     8  generation        raised with each write; the slot is generation mod 2
+      16     8  write number      raised with each write; the half is write number mod 2
       24    16  store id          random, repeated in every segment's header
       40    16  boot id           of the machine when it was opened; zeros where the system has none
       56     8  device            of the journal's file
@@ -18,17 +18,17 @@ with the higher generation wins, so after a torn write the other slot is used. B
       88     4  index schema      version of the index's tables
       92     4  era               raised by each rebuild: in a store that is not replicated, the leader epoch
       96     8  era segment       the segment that the era began with: a journal without it is damaged
-     104     8  tail              position at which the journal ends, when sealed
-     112     8  tail chain        the chain there, when sealed
+     104     8  tail              position at which the journal ends, when closed
+     112     8  tail chain        the chain there, when closed
      120     8  index size        minimum size of the index's file, which never shrinks: a shorter one was truncated
-     128     8  index digest      when sealed: XXH3 of the index's file, or of a large one's size and time; 0 for none
+     128     8  index digest      when closed: XXH3 of the index's file, or of a large one's size and time; 0 for none
      136     8  mount             number of the file system's mount when it was opened; 0 when unknown
      144     8  copy              the id of this replica; 0 in a store that is not replicated
      152     8  epoch             highest leader epoch in which this replica participated
      160     8  session           when open: the ctime of the file run/session in ns, which no copy has; 0 for none
     4088     8  checksum          XXH3 of bytes 0 to 4088
 
-A creation writes both slots before it returns. So a creation was not finished if the file is empty, if both slots are
+A creation writes both halves before it returns. So a creation was not finished if the file is empty, if both halves are
 zeros, or if one is zeros and the other's first write is torn. Any other file without the magic is not a store.
 """
 
@@ -43,11 +43,11 @@ from kafkalite.system import disk
 MAGIC: Final = b"kafkalit"
 FORMAT_VERSION: Final = 2
 NOT_A_STORE_FIX: Final = "choose a new or empty path, or, if this was a store, salvage it with `kafkalite repair`"
-SLOT_SIZE: Final = 4096
-SIZE: Final = 2 * SLOT_SIZE
+HALF_SIZE: Final = 4096
+SIZE: Final = 2 * HALF_SIZE
 _LAYOUT: Final = Struct(">8sHB5xQ16s16sQQQQIIQQQQQQQQq")
 _CHECKSUM: Final = Struct(">Q")
-_CHECKSUM_START: Final = SLOT_SIZE - _CHECKSUM.size
+_CHECKSUM_START: Final = HALF_SIZE - _CHECKSUM.size
 assert _LAYOUT.size == 168
 
 
@@ -55,7 +55,7 @@ class SuperblockState(IntEnum):
     """Whether the index may be trusted."""
 
     OPEN = 1
-    SEALED = 2
+    CLOSED_CLEANLY = 2
     FAILED = 3
 
 
@@ -66,7 +66,7 @@ class Superblock(NamedTuple):
     """The fields of the layout in order, without magic and version."""
 
     state: SuperblockState
-    generation: int
+    write_number: int
     store_id: bytes
     boot_id: bytes
     device: int
@@ -86,25 +86,25 @@ class Superblock(NamedTuple):
     session: int = 0
 
     @property
-    def is_sealed(self) -> bool:
-        return self.state is SuperblockState.SEALED
+    def has_clean_end(self) -> bool:
+        return self.state is SuperblockState.CLOSED_CLEANLY
 
 
 def encode(superblock: Superblock) -> bytes:
-    """Return the bytes of one slot."""
-    slot = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *superblock).ljust(_CHECKSUM_START, b"\0")
-    return slot + _CHECKSUM.pack(hash64(slot))
+    """Return the bytes of one half."""
+    half = _LAYOUT.pack(MAGIC, FORMAT_VERSION, *superblock).ljust(_CHECKSUM_START, b"\0")
+    return half + _CHECKSUM.pack(hash64(half))
 
 
-def decode(slot: bytes, name: str = "the store") -> Superblock | None:
-    """Return a slot's superblock; None if it fails its check. Raises `StoreVersionError` for another format."""
-    if len(slot) != SLOT_SIZE:
+def decode(half: bytes, name: str = "the store") -> Superblock | None:
+    """Return a half's superblock; None if it fails its check. Raises `StoreVersionError` for another format."""
+    if len(half) != HALF_SIZE:
         return None
-    (checksum,) = _CHECKSUM.unpack_from(slot, _CHECKSUM_START)
-    if checksum != hash64(slot[:_CHECKSUM_START]):
+    (checksum,) = _CHECKSUM.unpack_from(half, _CHECKSUM_START)
+    if checksum != hash64(half[:_CHECKSUM_START]):
         return None
 
-    magic, version, state, *other_fields = _LAYOUT.unpack_from(slot)
+    magic, version, state, *other_fields = _LAYOUT.unpack_from(half)
     if magic != MAGIC:
         return None
     if version != FORMAT_VERSION:
@@ -124,28 +124,28 @@ def read_existing(fd: int, name: str) -> Superblock:
 
 
 def write(fd: int, superblock: Superblock) -> None:
-    """Write a superblock into its slot, and return when it is on disk."""
-    slot_number = superblock.generation % 2
+    """Write a superblock into its half, and return when it is on disk."""
+    half_number = superblock.write_number % 2
     with disk.translated("cannot write the superblock"):
-        disk.write(fd, [encode(superblock)], slot_number * SLOT_SIZE, SLOT_SIZE)
+        disk.write(fd, [encode(superblock)], half_number * HALF_SIZE, HALF_SIZE)
         disk.flush(fd)
 
 
 def read(fd: int, name: str) -> Superblock | None:
     """Return the store's superblock; None for a creation that was not finished. Errors call the store `name`.
 
-    Raises `NotAStoreError`, `StoreVersionError`, or `CorruptRecordError` when both slots are damaged.
+    Raises `NotAStoreError`, `StoreVersionError`, or `CorruptRecordError` when both halves are damaged.
     """
     data = disk.read(fd, SIZE, 0)
-    slots = [data[:SLOT_SIZE], data[SLOT_SIZE:]]
-    decoded_slots = [decode(slot, name) for slot in slots]
-    superblocks = [superblock for superblock in decoded_slots if superblock]
+    halves = [data[:HALF_SIZE], data[HALF_SIZE:]]
+    decoded_halves = [decode(half, name) for half in halves]
+    superblocks = [superblock for superblock in decoded_halves if superblock]
     if superblocks:
-        return max(superblocks, key=lambda superblock: superblock.generation)
+        return max(superblocks, key=lambda superblock: superblock.write_number)
 
-    if not data.strip(b"\0") or _is_first_write_torn(slots):
+    if not data.strip(b"\0") or _is_first_write_torn(halves):
         return None
-    if not any(slot.startswith(MAGIC) for slot in slots):
+    if not any(half.startswith(MAGIC) for half in halves):
         raise NotAStoreError(f"{name} is not a kafkalite store: {NOT_A_STORE_FIX}")
     raise CorruptRecordError(
         f"both superblocks of {name} are damaged: restore the file from a backup, or salvage the intact records with "
@@ -153,25 +153,25 @@ def read(fd: int, name: str) -> Superblock | None:
     )
 
 
-def has_damaged_slot(fd: int) -> bool:
-    """Return whether one of the two slots fails its check."""
-    return any(decode(disk.read(fd, SLOT_SIZE, start)) is None for start in (0, SLOT_SIZE))
+def has_damaged_half(fd: int) -> bool:
+    """Return whether one of the two halves fails its check."""
+    return any(decode(disk.read(fd, HALF_SIZE, start)) is None for start in (0, HALF_SIZE))
 
 
-def _is_first_write_torn(slots: list[bytes]) -> bool:
-    """Return whether the slots look as if a power failure had interrupted the very first write to them.
+def _is_first_write_torn(halves: list[bytes]) -> bool:
+    """Return whether the halves look as if a power failure had interrupted the very first write to them.
 
-    A slot has two sectors that are not zeros: the one with the fields, and the one with the checksum. A torn first
+    A half has two sectors that are not zeros: the one with the fields, and the one with the checksum. A torn first
     write leaves one of them, and zeros everywhere else.
     """
-    written_slots = [slot for slot in slots if slot.strip(b"\0")]
-    if len(written_slots) != 1:
+    written_halves = [half for half in halves if half.strip(b"\0")]
+    if len(written_halves) != 1:
         return False
 
-    (slot,) = written_slots
-    fields = slot[: _LAYOUT.size]
-    padding = slot[_LAYOUT.size : _CHECKSUM_START]
-    checksum = slot[_CHECKSUM_START:]
+    (half,) = written_halves
+    fields = half[: _LAYOUT.size]
+    padding = half[_LAYOUT.size : _CHECKSUM_START]
+    checksum = half[_CHECKSUM_START:]
     has_only_fields = fields.startswith(MAGIC) and not checksum.strip(b"\0")
-    has_only_checksum = slot is slots[0] and not fields.strip(b"\0")  # A creation begins with the first slot.
+    has_only_checksum = half is halves[0] and not fields.strip(b"\0")  # A creation begins with the first half.
     return (has_only_fields or has_only_checksum) and not padding.strip(b"\0")

@@ -35,7 +35,8 @@ def applies(place: Place) -> bool:
     if not disk.may_write(place.file) or linked_file(place):
         return True
 
-    # A sealed store has no LMDB lock file, so opening it with locks has to create one, and perhaps its directory.
+    # A cleanly closed store has no LMDB lock file, so opening it with locks has to create one, and perhaps its
+    # directory.
     directory = place.index_directory if place.index_directory.is_dir() else place.directory
     return not disk.exists(place.index_lock) and not disk.may_write(directory)
 
@@ -115,9 +116,10 @@ class ChangeDetector:
     def _read_tail(self) -> bytes:
         """Return the bytes that the next commit would overwrite, unless the superblock is sure to change before.
 
-        An unsealed store may have a writer whose locks cannot be seen from here, as through another kind of mount.
+        A store without a clean end may have a writer whose locks cannot be seen from here, as through another kind of
+        mount.
         """
-        if self._block.is_sealed:
+        if self._block.has_clean_end:
             return b""
         fd, start, _keep_open = self._journal.segments.open(segment.number_of(self._tail), write=False)
         return disk.read(fd, frame.HEADER_SIZE, start + segment.byte_of(self._tail))

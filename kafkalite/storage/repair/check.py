@@ -128,11 +128,11 @@ def check_journal(place: Place, superblock: Superblock, progress: Progress | Non
     """
     report = CheckReport()
     with place.journal(superblock.store_id) as journal:
-        sealed_at = recovery.sealed_end(superblock)
-        path = recovery.find_path(journal, superblock.era_segment, sealed_at)
+        clean_end = recovery.clean_end_of(superblock)
+        path = recovery.find_path(journal, superblock.era_segment, clean_end)
         with place.scratch_directory() as directory, _temporary_index(directory) as derived:
             replay = _Replay(journal, derived, report, progress)
-            replay.read(path, sealed_at)
+            replay.read(path, clean_end)
             replay.finish()
     return report
 
@@ -341,7 +341,7 @@ class _Comparison:
     def _check_ledger(self, stored: lmdb.Transaction) -> None:
         """Compare the cleaner's totals with the rows of batches.
 
-        These totals, the *ledger*, are not derived from the journal, so `_compare` cannot verify them.
+        These totals, the ledger, are not derived from the journal, so `_compare` cannot verify them.
         """
         ledger_rows: dict[bytes, bytes] = {}
         for table in ledger.TABLES:
@@ -480,35 +480,35 @@ def _differences(name: str, actual: Iterator[Row], expected: Iterator[Row], repo
 # The files around the journal
 
 
-def slot_problems(place: Place) -> list[str]:
-    """Return a message for a damaged slot of the superblock, in a store whose other slot is readable."""
+def half_problems(place: Place) -> list[str]:
+    """Return a message for a damaged half of the superblock, in a store whose other half is readable."""
     return [
-        f"slot {number} of the superblock is damaged; the other one is used, and the next open rewrites it"
-        for number in damaged_files.damaged_slots(place)
+        f"half {number} of the superblock is damaged; the other one is used, and the next open rewrites it"
+        for number in damaged_files.damaged_halves(place)
     ]
 
 
 def _check_files(place: Place, journal: Journal, report: CheckReport) -> None:
-    """Check the superblock's slots, prepared segments, and files that do not belong to the store."""
-    report.problems += slot_problems(place)
+    """Check the superblock's halves, prepared segments, and files that do not belong to the store."""
+    report.problems += half_problems(place)
 
     try:
-        extents = journal.segments.extents()
+        regions = journal.segments.regions()
     except (KafkaliteError, OSError) as error:
         interrupts.reraise()
         report.problems.append(str(error))
         return
 
-    for extent in extents:
-        if extent.number == segment.UNKNOWN:
-            report.notes.append(f"the {extent.size} bytes from byte {extent.start} of the file belong to no segment")
-        elif extent.header is None:
-            report.notes.append(f"segment {extent.number} is prepared and still empty ({extent.size} bytes)")
+    for region in regions:
+        if region.number == segment.UNKNOWN:
+            report.notes.append(f"the {region.size} bytes from byte {region.start} of the file belong to no segment")
+        elif region.header is None:
+            report.notes.append(f"segment {region.number} is prepared and still empty ({region.size} bytes)")
 
     if place.is_directory:
         own_names = {path.name for path in (place.file, *place.index_files, *place.upload_states(), place.run)}
         for name in place.entries():
-            if name not in own_names and not name.endswith(".segment") and not mounts.CLAIM_NAME.fullmatch(name):
+            if name not in own_names and not name.endswith(".segment") and not mounts.MOUNT_RECORD_NAME.fullmatch(name):
                 report.notes.append(f"the file {name} does not belong to the store")
 
 

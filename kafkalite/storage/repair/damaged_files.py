@@ -27,8 +27,8 @@ from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.system import disk
 
-FIRST_GENERATION: Final = 2
-"""The generation that a creation writes into the first slot. The second slot then gets the next one."""
+FIRST_WRITE_NUMBER: Final = 2
+"""The write number that a creation writes into the first half. The second half then gets the next one."""
 MAX_FAILED_SEARCHES: Final = 64
 """After this many frames that match no segment, the rest of a range without headers is not searched."""
 NEARBY_NUMBERS: Final = 8
@@ -37,7 +37,7 @@ _NUMBER_MASK: Final = 0xFFFF_FFFF
 
 
 class FoundSegment(NamedTuple):
-    """The extent of a segment, which may be incomplete: bytes [start, start + size) of a file."""
+    """The region of a segment, which may be incomplete: bytes [start, start + size) of a file."""
 
     number: int
     file: Path
@@ -51,7 +51,7 @@ class FoundSegment(NamedTuple):
 class PathSegment(NamedTuple):
     """A segment of the path, and where its frames end, if that is known."""
 
-    extent: FoundSegment
+    region: FoundSegment
     end: JournalEnd | None
 
 
@@ -81,18 +81,18 @@ def read_superblock(place: Place) -> tuple[Superblock | None, str]:
     return stored_superblock, ""
 
 
-def damaged_slots(place: Place) -> list[int]:
-    """Return the numbers of the superblock's slots that fail their check."""
+def damaged_halves(place: Place) -> list[int]:
+    """Return the numbers of the superblock's halves that fail their check."""
     data = disk.read_file(place.file, superblock.SIZE) if place.file.exists() else b""
-    slots = [data[: superblock.SLOT_SIZE], data[superblock.SLOT_SIZE :]]
-    decoded_slots = [superblock.decode(slot) for slot in slots]
-    invalid_numbers = [number for number, decoded_slot in enumerate(decoded_slots) if decoded_slot is None]
+    halves = [data[: superblock.HALF_SIZE], data[superblock.HALF_SIZE :]]
+    decoded_halves = [superblock.decode(half) for half in halves]
+    invalid_numbers = [number for number, decoded_half in enumerate(decoded_halves) if decoded_half is None]
 
-    generation = max((slot.generation for slot in decoded_slots if slot), default=0)
-    if generation > FIRST_GENERATION:
+    write_number = max((half.write_number for half in decoded_halves if half), default=0)
+    if write_number > FIRST_WRITE_NUMBER:
         return invalid_numbers
-    # The store's creation may have been interrupted before it wrote both slots, so zeros are not damage.
-    return [number for number in invalid_numbers if slots[number].strip(b"\0")]
+    # The store's creation may have been interrupted before it wrote both halves, so zeros are not damage.
+    return [number for number in invalid_numbers if halves[number].strip(b"\0")]
 
 
 def _segment_files(place: Place) -> list[Path]:
@@ -103,12 +103,12 @@ def _headless(number: int, file: Path, start: int, size: int) -> FoundSegment:
     return FoundSegment(number, file, start, size, declared_size=size, header=None)
 
 
-def data_of(extent: FoundSegment) -> memoryview | bytes:
+def data_of(region: FoundSegment) -> memoryview | bytes:
     """Return a read-only map of a segment's bytes."""
-    if not extent.size:
+    if not region.size:
         return b""
-    with disk.opened(extent.file, write=False) as fd:
-        return disk.map_read_only(fd, extent.start, extent.size)
+    with disk.opened(region.file, write=False) as fd:
+        return disk.map_read_only(fd, region.start, region.size)
 
 
 def find_store_id(place: Place) -> bytes | None:
@@ -161,7 +161,7 @@ def _segments_in_file(file: Path, store_id: bytes, hints: Sequence[int]) -> Iter
     ranges = list(segment.walk(open_file.fd, store_id))
 
     # A headless segment is most likely one that a header names as its predecessor, or else the newest one.
-    headers = [extent.header for extent in ranges if extent.header]
+    headers = [region.header for region in ranges if region.header]
     intact_numbers = {header.number for header in headers}
     predecessors = {segment.number_of(header.previous.position) for header in headers} - {0}
     likely_numbers = [*sorted(predecessors - intact_numbers), max(intact_numbers, default=0) + 1, *hints]
@@ -173,11 +173,11 @@ def _segments_in_file(file: Path, store_id: bytes, hints: Sequence[int]) -> Iter
             # The range still has the placeholder of a prepared segment, which states the number.
             yield _headless(number, file, start, size)
         elif number == segment.UNKNOWN:
-            extents = list(_search_range(file, start, size, likely_numbers))
+            regions = list(_search_range(file, start, size, likely_numbers))
             # The numbers that this range has taken become the least likely ones for the next range.
-            used_numbers = {extent.number for extent in extents}
+            used_numbers = {region.number for region in regions}
             likely_numbers.sort(key=lambda likely_number: likely_number in used_numbers)
-            yield from (extent for extent in extents if extent.number not in intact_numbers)
+            yield from (region for region in regions if region.number not in intact_numbers)
 
 
 def _search_range(file: Path, start: int, size: int, hints: Sequence[int]) -> Iterator[FoundSegment]:
@@ -267,26 +267,26 @@ def _anchor_of_frame(data: memoryview | bytes, byte: int, min_start: int, hints:
 
 
 def find_segment_path(
-    segments: dict[int, FoundSegment], sealed_at: JournalEnd | None
+    segments: dict[int, FoundSegment], clean_end: JournalEnd | None
 ) -> tuple[list[PathSegment], list[int]]:
     """Return the path, oldest first, and the numbers of its missing segments.
 
-    `segments` is keyed by number. `sealed_at` is where the journal ends, or None if that is not known.
+    `segments` is keyed by number. `clean_end` is where the journal ends, or None if that is not known.
     """
-    numbers, missing_numbers = _candidates(segments, sealed_at)
+    numbers, missing_numbers = _candidates(segments, clean_end)
     path: list[PathSegment] = []
-    end = sealed_at
+    end = clean_end
     while numbers:
         number = numbers.pop()
-        extent = segments[number]
+        region = segments[number]
         if end and segment.number_of(end.position) != number:
             end = None  # The known end belongs to a missing segment, not to this one.
-        path.append(PathSegment(extent, end))
+        path.append(PathSegment(region, end))
 
-        if extent.header is None:
+        if region.header is None:
             end = None
             continue
-        end = extent.header.previous
+        end = region.header.previous
         if not end.position:
             break  # The journal begins with this segment.
 
@@ -300,11 +300,11 @@ def find_segment_path(
     return path[::-1], missing_numbers
 
 
-def _candidates(segments: dict[int, FoundSegment], sealed_at: JournalEnd | None) -> tuple[list[int], list[int]]:
-    """Return the sorted numbers of the segments that may be on the path, and that of the seal's if it is missing."""
+def _candidates(segments: dict[int, FoundSegment], clean_end: JournalEnd | None) -> tuple[list[int], list[int]]:
+    """Return the sorted numbers of the segments that may be on the path, and that of the last if it is missing."""
     numbers = sorted(segments)
-    if sealed_at is not None:
-        last_number = segment.number_of(sealed_at.position)
+    if clean_end is not None:
+        last_number = segment.number_of(clean_end.position)
         missing_numbers = [] if last_number in segments else [last_number]
         return [number for number in numbers if number <= last_number], missing_numbers
 
@@ -316,11 +316,11 @@ def _candidates(segments: dict[int, FoundSegment], sealed_at: JournalEnd | None)
     return numbers, []
 
 
-def is_empty(extent: FoundSegment) -> bool:
+def is_empty(region: FoundSegment) -> bool:
     """Return whether a segment has neither a header nor a valid frame, like one that was only prepared."""
-    if extent.header is not None:
+    if region.header is not None:
         return False
-    first_frame = next(valid_frames(data_of(extent), extent.number), None)
+    first_frame = next(valid_frames(data_of(region), region.number), None)
     return first_frame is None
 
 

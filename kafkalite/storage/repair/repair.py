@@ -46,8 +46,8 @@ from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.storage.opening import NO_BOOT_ID
-from kafkalite.storage.repair.check import check, check_journal, index_problems, slot_problems
-from kafkalite.storage.repair.damaged_files import damaged_slots, read_superblock
+from kafkalite.storage.repair.check import check, check_journal, half_problems, index_problems
+from kafkalite.storage.repair.damaged_files import damaged_halves, read_superblock
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import NEW_EPOCH, Salvage, salvage_whole
 from kafkalite.system import disk, permissions
@@ -97,9 +97,9 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
             disk.unlink(place.index_lock)
 
     if not report.ok:
-        # Opening the store rebuilds its index, and unsealing lets the superblock name the new one.
+        # Opening the store rebuilds its index, and marking it as open lets the superblock name the new one.
         with contextlib.closing(open_engine(place.path)) as engine:
-            engine.unseal()
+            engine.prepare_to_write()
     return report
 
 
@@ -140,7 +140,7 @@ def exclusive_access(place: Place) -> Iterator[Callable[[], None]]:
             if not is_replaced:
                 # A store on a full disk, or in a directory that this user cannot change, can still be examined.
                 with contextlib.suppress(StoreFullError, StorePermissionError):
-                    mounts.claim(place, fd, stack)
+                    mounts.register(place, fd, stack)
         else:
             # No process can open a store without its superblock. But the file is also missing during a replacement.
             is_replaced = replacement.finish(place) or place.file.exists()
@@ -188,12 +188,12 @@ def _examine(place: Place, progress: Progress | None) -> RepairReport:
         report.problems += journal_report.problems
         return report
 
-    report.problems += index_problems(place, stored_superblock) + slot_problems(place)
+    report.problems += index_problems(place, stored_superblock) + half_problems(place)
     report.outcome = "index" if report.problems else "healthy"
 
-    # A damaged slot of the superblock may have been the seal. Without it, a rebuild can mistake damage for a torn
+    # A damaged half of the superblock may have had the clean end. Without it, a rebuild can mistake damage for a torn
     # tail, and drop the batches after it.
-    report.is_exact = stored_superblock.state is SuperblockState.SEALED or not damaged_slots(place)
+    report.is_exact = stored_superblock.state is SuperblockState.CLOSED_CLEANLY or not damaged_halves(place)
     if not report.is_exact and _count_salvageable_batches(place) > journal_report.frames:
         report.outcome = "journal"
     return report
@@ -225,9 +225,9 @@ def _rebuild(place: Place, report: RepairReport, progress: Progress | None, rele
         _fill_report(report, salvage)
         verify_new_store(new_place)
 
-        retired_place = _unused_damaged_place(place)
-        replacement.replace(place, retired_place, release)
-    report.kept = retired_place.path
+        kept_place = _unused_damaged_place(place)
+        replacement.replace(place, kept_place, release)
+    report.kept = kept_place.path
 
 
 @contextlib.contextmanager
@@ -262,7 +262,7 @@ def _fill_report(report: RepairReport, salvage: Salvage) -> None:
 
     problems = [*report.problems, *salvage.problems]
     if salvage.superblock is not None:
-        problems += slot_problems(salvage.place)
+        problems += half_problems(salvage.place)
     report.problems = list(dict.fromkeys(problems))  # `_examine` may have found the same problems.
     if salvage.has_lost_deletions:
         report.problems.append("a batch from which records were deleted is damaged: deleted keys may be back")
@@ -304,7 +304,7 @@ def verify_new_store(new_place: Place) -> None:
 def build(
     new_place: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = always, size: int = UNKNOWN_SIZE
 ) -> None:
-    """Write the salvaged batches as a new store at `new_place`, sealed, without an index.
+    """Write the salvaged batches as a new store at `new_place`, closed cleanly, without an index.
 
     Segments get smaller near the expected `size` of all frames, so that little of the last one stays empty.
 
@@ -318,7 +318,7 @@ def build(
                 builder.add(kept_batches)
         for commit in salvage.final_commits():
             builder.add(commit)
-        builder.seal(salvage.superblock)
+        builder.write_clean_end(salvage.superblock)
 
 
 class _Builder:
@@ -334,7 +334,7 @@ class _Builder:
         """The expected size of the frames that are not in a finished segment. Negative if there were more."""
         self._settings = salvage.settings
 
-        eras = [extent.header.era for extent in salvage.segments.values() if extent.header]
+        eras = [region.header.era for region in salvage.segments.values() if region.header]
         if salvage.superblock:
             eras.append(salvage.superblock.era)
         self._era = min(max(eras, default=0) + 1, MAX_ERA)
@@ -344,7 +344,7 @@ class _Builder:
         if new_place.is_directory:
             permissions.apply_access(new_place.path, disk.access_of(salvage.place.path))
         with disk.opened(new_place.file, write=True, create=salvage.place.access()) as fd:
-            disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)  # These zeros stay until `seal`.
+            disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)  # These zeros stay until `write_clean_end`.
 
         self._journal = Journal(new_place.segments(salvage.store_id), salvage.store_id)
         first_size = segment.initial_size() if size < segment.SMALL_SIZE else segment.FIRST_SIZE
@@ -415,16 +415,16 @@ class _Builder:
         size = segment.next_size(self._header.size, needed_bytes, max_size)
         self._begin_segment(self._header.number + 1, size, tail, chain)
 
-    def seal(self, old_superblock: Superblock | None) -> None:
+    def write_clean_end(self, old_superblock: Superblock | None) -> None:
         """Make everything durable, then write the superblock, which makes the files a store."""
         self._journal.flush(self._header.start, self._tail)
 
-        old_generation = old_superblock.generation if old_superblock else 0
+        old_write_number = old_superblock.write_number if old_superblock else 0
         with disk.opened(self._place.file, write=True) as fd:
             device, inode = disk.identity(fd)
-            sealed = Superblock(
-                state=SuperblockState.SEALED,
-                generation=old_generation + 1,
+            closed_block = Superblock(
+                state=SuperblockState.CLOSED_CLEANLY,
+                write_number=old_write_number + 1,
                 store_id=self._journal.store_id,
                 boot_id=NO_BOOT_ID,
                 device=device,
@@ -438,8 +438,8 @@ class _Builder:
                 tail_chain=self._chain,
                 index_size=0,
             )
-            for slot in range(2):  # Both slots are written, in case one is damaged later.
-                superblock.write(fd, sealed._replace(generation=sealed.generation + slot))
+            for half in range(2):  # Both halves are written, in case one is damaged later.
+                superblock.write(fd, closed_block._replace(write_number=closed_block.write_number + half))
 
         disk.flush_directory(self._place.directory)
         disk.flush_directory(self._place.directory.parent)

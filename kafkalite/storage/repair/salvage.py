@@ -4,12 +4,12 @@ Every frame can be checked alone, so damage to one hides no other: the search co
 rules for what counts are those of a recovery, but damage does not stop it:
 
 path      The newest segment, and from each header the predecessor that it names. If a header is damaged or a segment
-          is missing, the next older segment follows. In a sealed store, segments newer than the seal do not count. In
-          others, a header does not count if the end that it names was overwritten.
-end       A segment's frames count up to the end that the next header, or the seal, names. If no end is known, they
+          is missing, the next older segment follows. In a cleanly closed store, segments newer than the clean end do
+          not count. In others, a header does not count if the end that it names was overwritten.
+end       A segment's frames count up to the end that the next header, or the clean end, names. If no end is known, they
           count up to the last position that any frame states as durable. After that, they count only in an unbroken
           chain: the rest is a torn tail, which was never acknowledged as durable. If the superblock is missing, or a
-          damaged slot may have been a seal, it is not known how the store was left, and every frame counts.
+          damaged half may have had a clean end, it is not known how the store was left, and every frame counts.
 stale     A frame is stale if it follows a frame but names another predecessor: it is left from an earlier use of the
           space. So are the frames chained to it, and frames whose offsets a later era assigned again.
 commit    Frames up to the one with COMMIT. If damage tore a commit, the surviving part is kept, and reported.
@@ -21,8 +21,8 @@ reads the headers within the damage. It trusts a header if its length leads to t
 and its offsets are the log's next ones.
 
 A filler's last offset delta covers the lost offsets, as when Kafka's compaction leaves an empty batch. So a log has no
-gaps, readers skip the filler, and no offset is assigned again. The fact `["lost", log]` of log 0, with `[[first, end],
-…]`, records the loss. These facts are the last commit of the repaired journal.
+gaps, readers skip the filler, and no offset is assigned again. The fact `["lost", log]` of log 0, with
+`[[first, end], …]`, records the loss. These facts are the last commit of the repaired journal.
 
 A marker of a Kafka client's transaction may be lost while the records before it survive. `lost_outcomes` finds such
 batches. If they were committed, they become plain ones. If not, they lose their records.
@@ -69,7 +69,7 @@ from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.storage.repair.damaged_files import (
     PathSegment,
-    damaged_slots,
+    damaged_halves,
     data_of,
     find_segment_path,
     find_segments,
@@ -133,10 +133,10 @@ class Owners:
         self._first_ids: list[int] = []
         """The sorted keys of `_ranges`. They are sorted again on use, if the two differ in length."""
 
-    def add(self, name: str, extents: Iterable[Sequence[int]]) -> None:
+    def add(self, name: str, log_ranges: Iterable[Sequence[int]]) -> None:
         """Add the logs of a topic, as in its fact: [first log id, count] each."""
         partition = 0
-        for first_id, count in extents:
+        for first_id, count in log_ranges:
             self._ranges[first_id] = _TopicLogs(name, partition, count)
             partition += count
 
@@ -252,12 +252,12 @@ class Salvage:
 
     def has_segments(self) -> bool:
         """Return whether there is any segment, even one without a header."""
-        return not all(is_empty(extent) for extent in self.segments.values())
+        return not all(is_empty(region) for region in self.segments.values())
 
     # Which frames count
 
     def _find_path(self, end: JournalEnd | None) -> JournalEnd | None:
-        """Find the superblock, the segments and the path. Return the journal's end: the seal, or else `end`."""
+        """Find the superblock, the segments and the path. Return the journal's end: the clean end, or else `end`."""
         superblock, superblock_problem = read_superblock(self.place)
         self.superblock = superblock
         if superblock_problem:
@@ -267,32 +267,32 @@ class Salvage:
             self.store_id = superblock.store_id
             # If a segment has lost its header, the numbers that the superblock mentions are tried for it.
             hints = [superblock.era_segment, segment.number_of(superblock.tail)]
-            if superblock.state is SuperblockState.SEALED:
+            if superblock.state is SuperblockState.CLOSED_CLEANLY:
                 end = JournalEnd(superblock.tail, superblock.tail_chain)
         else:
             self.store_id = find_store_id(self.place) or disk.random_bytes(_STORE_ID_BYTES)
             hints = []
 
         # Of two segments with the same number, the first in the file counts.
-        extents = find_segments(self.place, self.store_id, hints)
-        self.segments = {extent.number: extent for extent in reversed(extents)}
+        regions = find_segments(self.place, self.store_id, hints)
+        self.segments = {region.number: region for region in reversed(regions)}
         self.path, missing_numbers = find_segment_path(self.segments, end)
-        self._damaged_slots = damaged_slots(self.place)
+        self._damaged_halves = damaged_halves(self.place)
 
         if superblock and not self._is_on_path_or_freed(superblock.era_segment):
             self.problems.append(f"segment {superblock.era_segment}, which the journal needs, is missing")
         self.damages += [DamagedRange(number, 0, 0, "the segment is missing") for number in missing_numbers]
 
-        is_end_known = end is not None or (superblock is not None and not self._damaged_slots)
+        is_end_known = end is not None or (superblock is not None and not self._damaged_halves)
         if missing_numbers or not is_end_known or not self._is_beginning_known():
             self.has_unknown_losses = True
         return end
 
     def _is_on_path_or_freed(self, number: int) -> bool:
-        for extent, _ in self.path:
+        for region, _ in self.path:
             # When the cleaner frees a segment, it records in the next remaining header that the path skips it.
-            is_freed = extent.header is not None and extent.header.skips(number)
-            if extent.number == number or is_freed:
+            is_freed = region.header is not None and region.header.skips(number)
+            if region.number == number or is_freed:
                 return True
         return False
 
@@ -300,16 +300,16 @@ class Salvage:
         """Return whether it is known what precedes the path's first segment: it has a header, or is number 1."""
         if not self.path:
             return False
-        first_extent = self.path[0].extent
-        return first_extent.header is not None or first_extent.number == 1
+        first_region = self.path[0].region
+        return first_region.header is not None or first_region.number == 1
 
     def _find_durable_end(self, journal_end: JournalEnd | None) -> int:
         """Return the position from which on a gap in the last segment is a torn tail, and not damage.
 
         That is the last position that any of its frames states as durable. It is `NO_LIMIT` if the journal's end is
-        known, or if the store may have been sealed.
+        known, or if the store may have been closed cleanly.
         """
-        if journal_end is not None or self.superblock is None or self._damaged_slots or not self.path:
+        if journal_end is not None or self.superblock is None or self._damaged_halves or not self.path:
             return NO_LIMIT
         return max((valid_frame.durable for valid_frame in _frames_of(self.path[-1])), default=0)
 
@@ -370,17 +370,17 @@ class Salvage:
 
     def _frames_and_damage(self, path_segment: PathSegment) -> Iterator[Frame | DamagedRange]:
         """Yield the frames of a segment that count, and the damage between and after them."""
-        extent, known_end = path_segment
-        data = data_of(extent)
+        region, known_end = path_segment
+        data = data_of(region)
         durable_end = self._durable_end if path_segment is self.path[-1] else NO_LIMIT
 
         # The next frame is expected at this position, and to name this chain. None accepts any chain.
-        position = segment.position_of(extent.number, segment.HEADER_SIZE)
-        chain = extent.header.checksum if extent.header else None
+        position = segment.position_of(region.number, segment.HEADER_SIZE)
+        chain = region.header.checksum if region.header else None
         stale_chain: int | None = None
         has_end_frame = False
 
-        for candidate in valid_frames(data, extent.number):
+        for candidate in valid_frames(data, region.number):
             if known_end and candidate.end > known_end.position:
                 break
             is_adjacent = candidate.position == position
@@ -415,9 +415,9 @@ class Salvage:
         self, path_segment: PathSegment, data: memoryview | bytes, position: int
     ) -> Iterator[DamagedRange]:
         """Record what follows a segment's last valid frame, which ends at `position`, and yield it if it is damage."""
-        extent = path_segment.extent
-        if extent.size < extent.declared_size:
-            yield self._record_damage(data, position, segment.position_of(extent.number, extent.declared_size))
+        region = path_segment.region
+        if region.size < region.declared_size:
+            yield self._record_damage(data, position, segment.position_of(region.number, region.declared_size))
             self.has_unknown_losses = True
             return
 
@@ -452,12 +452,12 @@ class Salvage:
         """Yield the batches that count, fillers included, commit by commit."""
         self._report_progress(0)
         for path_segment in self.path:
-            extent = path_segment.extent
-            if extent.header is None:
-                damage = DamagedRange(extent.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
+            region = path_segment.region
+            if region.header is None:
+                damage = DamagedRange(region.number, 0, segment.HEADER_SIZE, "the segment's header is damaged")
                 self.damages.append(damage)
             yield from self._commits_of(path_segment)
-            self._report_progress(extent.size)
+            self._report_progress(region.size)
 
         # Each original batch has brought along the copies up to its offset. Those after a log's last original remain.
         for log_id in self._copies:
@@ -473,8 +473,8 @@ class Salvage:
 
     def _commits_of(self, path_segment: PathSegment) -> Iterator[list[SalvagedBatch]]:
         """Yield the commits of one segment, and record those that damage has torn."""
-        data = data_of(path_segment.extent)
-        position = segment.position_of(path_segment.extent.number, segment.HEADER_SIZE)
+        data = data_of(path_segment.region)
+        position = segment.position_of(path_segment.region.number, segment.HEADER_SIZE)
         commit: list[SalvagedBatch] = []
         may_be_torn = False
         is_certainly_torn = False
@@ -594,7 +594,7 @@ class Salvage:
                 return
 
             copy = copies[next_index]
-            copy_frame = frame.decode(data_of(copy.path_segment.extent), segment.byte_of(copy.position), copy.position)
+            copy_frame = frame.decode(data_of(copy.path_segment.region), segment.byte_of(copy.position), copy.position)
             assert copy_frame is not None, "it was valid a moment ago"
             yield from self._accept_batch(copy_frame, parse(copy_frame.batch))
 
@@ -844,8 +844,8 @@ class Salvage:
 
         for key, value in self._facts.items():
             if key[0] == "topic" and value:
-                extents = msgpack.unpackb(value)["logs"]
-                if any(first_id <= log_id < first_id + count for first_id, count in extents):
+                log_ranges = msgpack.unpackb(value)["logs"]
+                if any(first_id <= log_id < first_id + count for first_id, count in log_ranges):
                     return False
         return True
 
@@ -939,7 +939,7 @@ class Salvage:
     def _report_progress(self, size: int) -> None:
         self._read_bytes += size
         if self._progress is not None:
-            total_bytes = sum(path_segment.extent.size for path_segment in self.path)
+            total_bytes = sum(path_segment.region.size for path_segment in self.path)
             self._progress(self._read_bytes, total_bytes)
 
 
@@ -966,7 +966,7 @@ def salvage_whole(place: Place, progress: Progress | None = None) -> Salvage:
 
 def _frames_of(path_segment: PathSegment) -> Iterator[Frame]:
     """Yield every valid frame of a segment, whether it counts or not."""
-    return valid_frames(data_of(path_segment.extent), path_segment.extent.number)
+    return valid_frames(data_of(path_segment.region), path_segment.region.number)
 
 
 def _without_transaction(header: Envelope, data: bytes | memoryview) -> SealedBatch:

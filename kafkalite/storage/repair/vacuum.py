@@ -51,7 +51,7 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     try:
         with repair.exclusive_access(place):
             # This deletes the index and its checkpoint, which may still have removed keys, and derives a new index.
-            opening.rebuild_sealed(place)
+            opening.rebuild_closed(place)
     except StoreBusyError:
         # A new file has no index, so the process that has opened it meanwhile has built a new one.
         if not is_replaced:

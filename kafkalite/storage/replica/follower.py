@@ -29,7 +29,7 @@ from kafkalite.formats.records import envelope
 from kafkalite.formats.records.envelope import Envelope, parse
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import internal_logs
-from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, NO_EPOCH, only_trims, read_topic
+from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG, NO_VERSION, only_trims, read_topic
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, key_index, ledger, replacements, secondary
@@ -45,7 +45,7 @@ FLUSH_BYTES: Final = 8 << 20
 """A larger commit is flushed in chunks, so that a slow disk shows progress."""
 
 
-class _Part(NamedTuple):
+class _Item(NamedTuple):
     """A frame or a segment's header that the index does not have yet."""
 
     end: JournalEnd
@@ -54,26 +54,26 @@ class _Part(NamedTuple):
 
     @property
     def is_boundary(self) -> bool:
-        """Whether the journal may end after this part: it is a header, or the last frame of a commit."""
+        """Whether the journal may end after this item: it is a header, or the last frame of a commit."""
         return self.frame is None or self.frame.is_commit
 
 
-def _first_header(parts: Iterable[_Part]) -> Header | None:
-    """Return the first segment header among these parts, if there is one."""
-    for part in parts:
-        if part.header is not None:
-            return part.header
+def _first_header(items: Iterable[_Item]) -> Header | None:
+    """Return the first segment header among these items, if there is one."""
+    for item in items:
+        if item.header is not None:
+            return item.header
     return None
 
 
 class FollowerJournal:
-    """The tail of one replica. `on_progress` is called repeatedly during a long call."""
+    """The unpublished suffix of one replica. `on_progress` is called repeatedly during a long call."""
 
     def __init__(self, engine: Engine, on_progress: Callable[[], object] = do_nothing) -> None:
         self._on_progress = on_progress
         self._engine = engine
         self._journal = engine.journal
-        self._parts: deque[_Part] = deque()
+        self._items: deque[_Item] = deque()
 
         positions = engine.index.positions()
         self.published = JournalEnd(positions.tail, positions.chain)
@@ -86,27 +86,27 @@ class FollowerJournal:
         """False if a failed `append` or `cut` may have left bytes after `end`."""
 
         self._key_index_cache: dict[int, bool] = {}
-        """Whether each log has a key index, as of the catalog version `_cache_epoch`."""
-        self._cache_epoch = NO_EPOCH
+        """Whether each log has a key index, as of the catalog version `_cache_version`."""
+        self._cache_version = NO_VERSION
 
         self._load()
 
     # The journal
 
     def _load(self) -> None:
-        """Find the tail that an earlier process left, and ensure that it is on disk."""
+        """Find the suffix that an earlier process left, and ensure that it is on disk."""
         while self._load_segment():
             pass
 
-        # After a failed flush, the tail may be only in the page cache, and another flush alone would not write it.
-        # So each part is written again, over itself.
-        for part in self._parts:
-            if part.header is not None:
-                self._journal.begin_segment(part.header)
-            elif part.frame is not None:
-                self._journal.copy_over(part.frame.position, part.frame.end)
+        # After a failed flush, the suffix may be only in the page cache, and another flush alone would not write it.
+        # So each item is written again, over itself.
+        for item in self._items:
+            if item.header is not None:
+                self._journal.begin_segment(item.header)
+            elif item.frame is not None:
+                self._journal.copy_over(item.frame.position, item.frame.end)
 
-        if self._parts:
+        if self._items:
             self._journal.flush(self.published.position, self.end.position)
             self._announce_spare()
 
@@ -122,26 +122,26 @@ class FollowerJournal:
         if next_header is not None:
             segment_end = JournalEnd(next_header.predecessor, next_header.predecessor_chain)
 
-        commit_parts: list[_Part] = []
+        commit_items: list[_Item] = []
         if self.end != segment_end:
             for next_frame in self._journal.frames(*self.end):
-                commit_parts.append(_Part(JournalEnd(next_frame.end, next_frame.chain), next_frame))
+                commit_items.append(_Item(JournalEnd(next_frame.end, next_frame.chain), next_frame))
                 if next_frame.is_commit:
-                    self._extend_tail(commit_parts)
-                    commit_parts = []
+                    self._extend_suffix(commit_items)
+                    commit_items = []
                     if self.end == segment_end:
                         break
 
         if next_header is None or self.end != segment_end:
             return False
-        self._extend_tail([_Part(JournalEnd(next_header.start, next_header.checksum), header=next_header)])
+        self._extend_suffix([_Item(JournalEnd(next_header.start, next_header.checksum), header=next_header)])
         return True
 
-    def _extend_tail(self, parts: Sequence[_Part]) -> None:
-        """Add parts that the journal already has to the tail in memory."""
-        self._parts += parts
-        self.end = parts[-1].end
-        last_header = _first_header(reversed(parts))
+    def _extend_suffix(self, items: Sequence[_Item]) -> None:
+        """Add items that the journal already has to the suffix in memory."""
+        self._items += items
+        self.end = items[-1].end
+        last_header = _first_header(reversed(items))
         if last_header is not None:
             self._segment_size = last_header.size
 
@@ -152,7 +152,7 @@ class FollowerJournal:
 
     def boundaries(self) -> list[JournalEnd]:
         """Return the positions at which the journal can be truncated, from the published position to its end."""
-        return [self.published, *(part.end for part in self._parts if part.is_boundary)]
+        return [self.published, *(item.end for item in self._items if item.is_boundary)]
 
     def append(self, position: int, data: bytes) -> None:
         """Append whole commits of the leader's journal, and return when they are on disk.
@@ -170,8 +170,8 @@ class FollowerJournal:
         elif position != self.end.position:
             raise self._mismatch_error(position)
 
-        parts = self._decode_frames(data, frames_start)
-        if not parts:
+        items = self._decode_frames(data, frames_start)
+        if not items:
             return
 
         assert self._is_clean, "`cut` comes first after a failure"
@@ -184,15 +184,15 @@ class FollowerJournal:
             self._journal.flush(self.end.position, self.end.position)
             self._on_progress()
 
-        self._extend_tail(parts)
+        self._extend_suffix(items)
         self._is_clean = True
 
-    def _decode_frames(self, data: bytes, start: int) -> list[_Part]:
+    def _decode_frames(self, data: bytes, start: int) -> list[_Item]:
         """Return the frames in `data` from byte `start` on.
 
         Raises `CorruptRecordError` unless they continue the journal's chain, fit into its segment, and end a commit.
         """
-        parts: list[_Part] = []
+        items: list[_Item] = []
         end = self.end
         while start < len(data):
             next_frame = frame.decode(data, start, end.position)
@@ -203,11 +203,11 @@ class FollowerJournal:
 
             start += next_frame.end - next_frame.position
             end = JournalEnd(next_frame.end, next_frame.chain)
-            parts.append(_Part(end, next_frame))
+            items.append(_Item(end, next_frame))
 
-        if parts and not parts[-1].is_boundary:
+        if items and not items[-1].is_boundary:
             raise self._mismatch_error(end.position)
-        return parts
+        return items
 
     def _mismatch_error(self, position: int) -> CorruptRecordError:
         return CorruptRecordError(
@@ -238,27 +238,27 @@ class FollowerJournal:
         self._journal.begin_segment(header)
         # A flush covers the whole segment that its positions are in, and so the header.
         self._journal.flush(header.start, header.start)
-        self._extend_tail([_Part(JournalEnd(header.start, header.checksum), header=header)])
+        self._extend_suffix([_Item(JournalEnd(header.start, header.checksum), header=header)])
         self._announce_spare()
 
     def _announce_spare(self) -> None:
         """Record in the index that the next segment is in use, so that it is not prepared again."""
-        header = _first_header(self._parts)
+        header = _first_header(self._items)
         if header is not None:
             self._engine.allocator.announce(header.number, header.size)
 
     def cut(self, position: int) -> None:
-        """Remove everything after a boundary of the tail. After this or `append` failed, call it before you append."""
+        """Remove everything after a boundary of the suffix. After this or `append` failed, call it before appending."""
         if position == self.end.position and self._is_clean:
             return
         assert position in [end.position for end in self.boundaries()], "what is published stays"
 
-        # The tail in memory is cut first, so that nothing relies on the data after `position` if the disk fails.
+        # The suffix in memory is cut first, so that nothing relies on the data after `position` if the disk fails.
         self._segment_size = self._journal.header(segment.number_of(position)).size
         self._is_clean = False
-        while self._parts and self._parts[-1].end.position > position:
-            self._parts.pop()
-        self.end = self._parts[-1].end if self._parts else self.published
+        while self._items and self._items[-1].end.position > position:
+            self._items.pop()
+        self.end = self._items[-1].end if self._items else self.published
 
         self._engine.locks.spare.holding(DEFAULT_TIMEOUT, self._remove_later_segments)
 
@@ -281,7 +281,7 @@ class FollowerJournal:
             self._engine.allocator.announce(spare_number, 0)
 
         # The newest segment goes first, so that a crash leaves no gap.
-        later_numbers = [extent.number for extent in self._journal.segments.extents() if extent.number > last_number]
+        later_numbers = [region.number for region in self._journal.segments.regions() if region.number > last_number]
         self._journal.remove(later_numbers[::-1])
         disk.flush_directory(self._engine.current_location().directory)
 
@@ -289,20 +289,20 @@ class FollowerJournal:
 
     def publish(self, position: int) -> None:
         """Make the journal visible up to a position, or to its end if that comes first."""
-        count = sum(1 for part in self._parts if part.end.position <= position)
+        count = sum(1 for item in self._items if item.end.position <= position)
         if not count:
             return
 
-        tail = list(self._parts)
-        parts = tail[:count]
-        unpublished_header = _first_header(tail[count:])
-        self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._index_parts, parts, unpublished_header)
-        for _ in parts:
-            self._parts.popleft()
-        self.published = parts[-1].end
+        suffix = list(self._items)
+        items = suffix[:count]
+        unpublished_header = _first_header(suffix[count:])
+        self._engine.locks.write.holding(DEFAULT_TIMEOUT, self._index_items, items, unpublished_header)
+        for _ in items:
+            self._items.popleft()
+        self.published = items[-1].end
 
         # The frame that ends a segment has no batch, so its length is 0.
-        grown_logs = {part.frame.log_id for part in parts if part.frame and part.frame.length}
+        grown_logs = {item.frame.log_id for item in items if item.frame and item.frame.length}
         self._engine.wakeup.notify(grown_logs)
 
         if self._engine.committer.wants_checkpoint:
@@ -311,21 +311,21 @@ class FollowerJournal:
         if unpublished_header is None and segment.byte_of(self.published.position) > self._segment_size // 2:
             self._engine.allocator.prepare_later()
 
-    def _index_parts(self, parts: Sequence[_Part], unpublished_header: Header | None) -> None:
-        """Write the rows of these parts, in one transaction. The caller holds WRITE.
+    def _index_items(self, items: Sequence[_Item], unpublished_header: Header | None) -> None:
+        """Write the rows of these items, in one transaction. The caller holds WRITE.
 
-        If the rest of the tail begins another segment, `unpublished_header` is its header. That segment is recorded as
-        the spare, so that no process prepares it again.
+        If the rest of the suffix begins another segment, `unpublished_header` is its header. That segment is recorded
+        as the spare, so that no process prepares it again.
         """
 
         def write(transaction: lmdb.Transaction) -> int:
             positions = index.read_positions(transaction)
             work_before = positions.work
-            for part in parts:
-                positions = self._index_part(transaction, part, positions)
+            for item in items:
+                positions = self._index_item(transaction, item, positions)
                 self._on_progress()
 
-            end, chain = parts[-1].end
+            end, chain = items[-1].end
             spare_size = positions.spare_size if unpublished_header is None else unpublished_header.size
             positions = positions._replace(tail=end, chain=chain, durable=end, published=end, spare_size=spare_size)
             index.write_positions(transaction, positions)
@@ -342,14 +342,14 @@ class FollowerJournal:
         if transaction_id % index.READER_CHECK_INTERVAL == 0:
             self._engine.index.check_readers(transaction_id)
 
-    def _index_part(self, transaction: lmdb.Transaction, part: _Part, positions: Positions) -> Positions:
-        """Write the rows of one part. Return `positions` with the segment, catalog version and counters after it."""
-        if part.header is not None:
-            transaction.put(*segment_row(part.header))
-            return positions._replace(era=part.header.era, segment_size=part.header.size, spare_size=0)
+    def _index_item(self, transaction: lmdb.Transaction, item: _Item, positions: Positions) -> Positions:
+        """Write the rows of one item. Return `positions` with the segment, catalog version and counters after it."""
+        if item.header is not None:
+            transaction.put(*segment_row(item.header))
+            return positions._replace(era=item.header.era, segment_size=item.header.size, spare_size=0)
 
-        batch_frame = part.frame
-        assert batch_frame is not None, "a part is a header or a frame"
+        batch_frame = item.frame
+        assert batch_frame is not None, "an item is a header or a frame"
         if batch_frame.kind != frame.BATCH:
             return positions
 
@@ -362,14 +362,14 @@ class FollowerJournal:
             work = self._index_copy(transaction, batch_frame, batch)
             return positions._replace(work=positions.work + work)
 
-        catalog_epoch = positions.catalog
-        indexed_count = self._index_batch(transaction, batch_frame, batch, catalog_epoch)
+        catalog_version = positions.catalog
+        indexed_count = self._index_batch(transaction, batch_frame, batch, catalog_version)
         # A new version of the catalog makes all processes read their topics again. Records that only raise log start
         # offsets do not need one.
         if batch_frame.log_id == CATALOG_LOG and not only_trims(internal_logs.rows(CATALOG_LOG, batch_frame.batch)):
-            catalog_epoch = batch.last_offset + 1
+            catalog_version = batch.last_offset + 1
         return positions._replace(
-            catalog=catalog_epoch,
+            catalog=catalog_version,
             batches=positions.batches + 1,
             records=positions.records + batch.count,
             work=positions.work + checkpoint.BATCH_WORK + indexed_count,
@@ -394,7 +394,7 @@ class FollowerJournal:
         return checkpoint.work_of_copy(replaced_count, dropped_count)
 
     def _index_batch(
-        self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope, catalog_epoch: int
+        self, transaction: lmdb.Transaction, batch_frame: Frame, batch: Envelope, catalog_version: int
     ) -> int:
         """Write the rows of a batch that extends its log, as the leader's commit has done.
 
@@ -423,7 +423,7 @@ class FollowerJournal:
         if log_id < FIRST_USER_LOG:
             # The records of an internal log, such as topics or committed offsets, are also rows of the index.
             rows += internal_logs.rows(log_id, batch_frame.batch)
-        elif self._has_key_index(transaction, log_id, catalog_epoch):
+        elif self._has_key_index(transaction, log_id, catalog_version):
             sealed_batch = envelope.sealed(batch, batch_frame.batch)
             key_index.add(transaction, key_index.entries_of(log_id, sealed_batch, end))
             indexed_count = batch.count
@@ -437,11 +437,11 @@ class FollowerJournal:
         secondary.write(transaction, rows)
         return indexed_count
 
-    def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog_epoch: int) -> bool:
+    def _has_key_index(self, transaction: lmdb.Transaction, log_id: int, catalog_version: int) -> bool:
         """Return whether a log's topic has a key index. The answer is cached until the catalog changes."""
-        if self._cache_epoch != catalog_epoch:
+        if self._cache_version != catalog_version:
             self._key_index_cache = {}
-            self._cache_epoch = catalog_epoch
+            self._cache_version = catalog_version
 
         if log_id not in self._key_index_cache:
             topic = ledger.owner(transaction, log_id)
@@ -462,7 +462,7 @@ class FollowerJournal:
                 continue
 
             name = key[1:].decode()
-            old_topic = read_topic(transaction, name, NO_EPOCH)
+            old_topic = read_topic(transaction, name, NO_VERSION)
             if old_topic is None or old_topic.settings["key_index"]:
                 continue
 

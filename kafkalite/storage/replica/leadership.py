@@ -43,7 +43,7 @@ class Leadership(Protocol):
     def wait_for_purge(self, number: int) -> Sequence[str]:
         """Wait for the followers' part of a purge, without WRITE; return where removed records are left.
 
-        A *purge* erases the bytes of removed records from a store's files. It is identified by the `number` of the
+        A purge erases the bytes of removed records from a store's files. It is identified by the `number` of the
         segment that it began. The result has a message for each host that is late, or that keeps a damaged original.
         """
 

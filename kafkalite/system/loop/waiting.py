@@ -20,8 +20,8 @@ from kafkalite.system.loop.event_loop import when_readable
 from kafkalite.system.shared_page import ARMED_MASK
 from kafkalite.system.wakeup import Interest, Sleeper, Wakeup
 
-MAX_LISTED_SLOTS: Final = 32
-"""A task with more slots is listed once, under `_MANY`, and its slots are compared with those of every wake-up."""
+MAX_LISTED_FLAGS: Final = 32
+"""A task with more flags is listed once, under `_MANY`, and its flags are compared with those of every wake-up."""
 _MANY: Final = -1
 
 
@@ -46,7 +46,7 @@ class LogWatcher:
         self._sleeper: Sleeper | None = None
         self._unwatch: Callable[[], object] = do_nothing
         self._asleep: dict[int, dict[asyncio.Future[None], Interest]] = {}
-        """The sleeping tasks by slot, each as the future that wakes it, with its interest."""
+        """The sleeping tasks by flag, each as the future that wakes it, with its interest."""
 
     async def until(self, interest: Interest, ready: Callable[[], bool], deadline: Deadline) -> bool:
         """Sleep until `ready()`, which is called after every wake-up, is true. Return False at the deadline."""
@@ -84,19 +84,19 @@ class LogWatcher:
         if log_ids is None:
             self.wake(None)
         else:
-            # The low bits of a log's id are its slot.
+            # The low bits of a log's id are the number of its wake flag.
             self.wake([log_id & ARMED_MASK for log_id in log_ids])
 
-    def wake(self, slots: Collection[int] | None = None) -> None:
-        """Wake the tasks that wait for one of these slots, or with None all tasks, so that they check again."""
-        keys = list(self._asleep) if slots is None else slots
+    def wake(self, flags: Collection[int] | None = None) -> None:
+        """Wake the tasks that wait for one of these flags, or with None all tasks, so that they check again."""
+        keys = list(self._asleep) if flags is None else flags
         for key in keys:
             for future in self._asleep.get(key, {}):
                 _wake(future)
 
-        if slots is not None:
+        if flags is not None:
             for future, interest in self._asleep.get(_MANY, {}).items():
-                if not interest.slots.isdisjoint(slots):
+                if not interest.flags.isdisjoint(flags):
                     _wake(future)
 
     def abandon(self) -> None:
@@ -144,10 +144,10 @@ class LogWatcher:
             self._get_wakeup().keep_idle(sleeper, next_interest, self)
 
     async def _sleep(self, interest: Interest, seconds: float) -> None:
-        """Sleep until `wake` is called for one of the interest's slots, or for at most `seconds`."""
+        """Sleep until `wake` is called for one of the interest's flags, or for at most `seconds`."""
         future: asyncio.Future[None] = self.loop.create_future()
-        is_listed_by_slot = 0 < len(interest.slots) <= MAX_LISTED_SLOTS
-        keys = interest.slots if is_listed_by_slot else (_MANY,)
+        is_listed_by_flag = 0 < len(interest.flags) <= MAX_LISTED_FLAGS
+        keys = interest.flags if is_listed_by_flag else (_MANY,)
         for key in keys:
             self._asleep.setdefault(key, {})[future] = interest
 
@@ -164,13 +164,13 @@ class LogWatcher:
                     del self._asleep[key]
 
     def _on_wakeup(self, sleeper: Sleeper, received: bytes) -> None:
-        """Empty the pipe, and wake the tasks of the slots that were in it, or all tasks if slots may have been lost."""
-        slots = sleeper.drain(received)
+        """Empty the pipe, and wake the tasks of the flags that were in it, or all tasks if flags may have been lost."""
+        flags = sleeper.drain(received)
         if sleeper.has_expired:
             self._unwatch()
             sleeper.renew()
             self._watch(sleeper)
-        self.wake(slots)
+        self.wake(flags)
 
 
 def _wake(future: "asyncio.Future[None]") -> None:

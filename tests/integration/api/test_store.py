@@ -29,7 +29,7 @@ def test_only_the_creating_process_deletes_a_memory_store(open_store: OpenStore)
     assert [record.value for record in store.topic("t").read()] == [b"parent", b"child"]
 
 
-def test_a_script_that_closes_nothing_leaves_a_sealed_store(open_store: OpenStore, tmp_path: Path) -> None:
+def test_a_script_that_closes_nothing_leaves_a_closed_store(open_store: OpenStore, tmp_path: Path) -> None:
     code = "import kafkalite, sys\nstore = kafkalite.connect(sys.argv[1])\nstore.topic('t').append(b'v')\n"
     with procs.python(code, tmp_path / "s") as child:
         child.succeed()

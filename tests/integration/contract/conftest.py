@@ -2,4 +2,4 @@
 
 from tests.unit.contract.conftest import connect, pytest_itemcollected, served_store, store, target
 
-__all__ = ["connect", "pytest_itemcollected", "store", "served_store", "target"]
+__all__ = ["connect", "pytest_itemcollected", "served_store", "store", "target"]

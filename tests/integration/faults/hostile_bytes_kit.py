@@ -81,13 +81,13 @@ def decode_frame(data: bytes) -> None:
 
 
 def decode_superblock(data: bytes) -> None:
-    superblock.decode(data.ljust(superblock.SLOT_SIZE, b"\0")[: superblock.SLOT_SIZE])
+    superblock.decode(data.ljust(superblock.HALF_SIZE, b"\0")[: superblock.HALF_SIZE])
 
 
-def decode_resealed_superblock(data: bytes) -> None:
+def decode_checksummed_superblock(data: bytes) -> None:
     """Past the checksum: whoever can make one may write any field."""
-    slot = (b"kafkalit\0\x01" + data).ljust(superblock.SLOT_SIZE - 8, b"\0")[: superblock.SLOT_SIZE - 8]
-    superblock.decode(slot + struct.pack(">Q", hash64(slot)))
+    half = (b"kafkalit\0\x01" + data).ljust(superblock.HALF_SIZE - 8, b"\0")[: superblock.HALF_SIZE - 8]
+    superblock.decode(half + struct.pack(">Q", hash64(half)))
 
 
 def decode_catalog(data: bytes) -> None:
@@ -127,7 +127,7 @@ DECODERS: dict[str, Callable[[bytes], object]] = {
     "frame": decode_frame,
     "segment header": segment.decode_header,
     "superblock": decode_superblock,
-    "resealed superblock": decode_resealed_superblock,
+    "checksummed superblock": decode_checksummed_superblock,
     "catalog": decode_catalog,
     **{name: partial(compression.decompress, codec) for name, codec in compression.CODECS.items() if codec},
     "murmur2": partitioner.murmur2,

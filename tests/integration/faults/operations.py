@@ -219,18 +219,18 @@ def a_topic_to_delete(world: World) -> None:
 
 
 def close(world: World) -> None:
-    """Seal; where it failed, the process continues and opens the store again."""
+    """Close; where it failed, the process continues and opens the store again."""
     if world._store is not None:
         append(world)
         world.close()
 
 
-def open_sealed(world: World) -> None:
+def open_closed(world: World) -> None:
     world.ensure_open()
     append(world)
 
 
-def sealed(world: World) -> None:
+def closed(world: World) -> None:
     world.ensure_open()
     world.close()
 
@@ -268,9 +268,9 @@ WORKS = (
     Work("alter topic", alter_topic, a_topic),
     Work("delete topic", delete_topic, a_topic_to_delete),
     Work("close", close),
-    Work("open sealed", open_sealed, sealed),
-    Work("open crashed", open_sealed, crashed),
-    Work("create", open_sealed, nothing),
+    Work("open closed", open_closed, closed),
+    Work("open crashed", open_closed, crashed),
+    Work("create", open_closed, nothing),
 )
 
 

@@ -314,15 +314,15 @@ def cuts(
             image = simulated_disk.cut(fate)
             kind = draw.choice(INDEXES)
             older = [index_image for index_image in machine.indexes[:moment] if index_image is not None]
-            index = index_beside(kind, now, older, draw, is_sealed=is_sealed(image, name))
+            index = index_beside(kind, now, older, draw, has_clean_end=has_clean_end(image, name))
             leftover = draw.choice((None, draw.randbytes(len(now)), draw.choice((now, *older)))) if now else None
             yield Cut(moment, fate.name, image, index, kind, leftover)
 
 
 def index_beside(
-    kind: str, now: bytes | None, older: Sequence[bytes], draw: random.Random, *, is_sealed: bool
+    kind: str, now: bytes | None, older: Sequence[bytes], draw: random.Random, *, has_clean_end: bool
 ) -> bytes | None:
-    """An index as a power cut may leave it. Of a sealed store it was flushed before the seal: then no page of it is of
+    """An index as a power cut may leave it. If the store was closed cleanly, it was flushed: then no page of it is of
     another time, and garbage is what somebody else put there.
     """
     if kind == "absent" or now is None:
@@ -331,17 +331,17 @@ def index_beside(
         return draw.randbytes(len(now))
     if kind == "stale" and older:
         return draw.choice(older)
-    if kind == "mixed" and older and not is_sealed:
+    if kind == "mixed" and older and not has_clean_end:
         return mixed([*draw.choices(older, k=3), now], draw)
     return now
 
 
-def is_sealed(image: Image, name: str) -> bool:
+def has_clean_end(image: Image, name: str) -> bool:
     """Whether the superblock that counts, in the file of that name, says that the store was closed."""
     data = image.files[name][1] if name in image.files else b""
-    slots = [superblock.decode(data[at : at + 4096]) for at in (0, 4096)]
-    valid = [slot for slot in slots if slot is not None]
-    return bool(valid) and max(valid, key=lambda slot: slot.generation).state is StoreState.SEALED
+    halves = [superblock.decode(data[at : at + 4096]) for at in (0, 4096)]
+    valid = [half for half in halves if half is not None]
+    return bool(valid) and max(valid, key=lambda half: half.write_number).state is StoreState.CLOSED_CLEANLY
 
 
 # Judging

@@ -77,7 +77,7 @@ def topics(scribe: ScenarioWriter) -> None:
 
 
 def sessions(scribe: ScenarioWriter) -> None:
-    """Closed and opened again; the next life begins with what was sealed."""
+    """Closed and opened again; the next life begins with what was closed cleanly."""
     scribe.create_topic("t", 2)
     for life in range(3):
         scribe.append_many("t", [b"%d.%d" % (life, n) for n in range(4)])
@@ -121,7 +121,7 @@ def reuse(scribe: ScenarioWriter) -> None:
         for size in sizes:
             scaled = min(size * segment.FIRST_SIZE // SMALL_SEGMENT, 1_000_000)
             scribe.append("t", 0, imitation(scribe.store, "kept", scaled))
-            starts |= {extent.number: extent.start for extent in engine_of(scribe.store).journal.segments.extents()}
+            starts |= {region.number: region.start for region in engine_of(scribe.store).journal.segments.regions()}
         scribe.delete_topic("t")
         scribe.clean()
         scribe.append("kept", 0, b"%d" % len(sizes))

@@ -42,7 +42,7 @@ def leave_a_roll(world: World) -> None:
     world.crash()
 
 
-def leave_sealed_without_index(world: World) -> None:
+def leave_closed_without_index(world: World) -> None:
     world.close()
     resolve(world.path).index.unlink()
 
@@ -76,7 +76,7 @@ DAMAGES = {
     "torn tail": leave_torn_tail,
     "no index": leave_no_index,
     "roll": leave_a_roll,
-    "sealed, no index": leave_sealed_without_index,
+    "closed, no index": leave_closed_without_index,
 }
 Damage = Callable[[World], None]
 

@@ -4,12 +4,12 @@ Each bit of the journal of `small_store` is flipped in turn, in a real file, in 
 
     open, no index      Recovery must find the journal's end. No later frame confirms the last flush, so damage there
                         may look like a torn write, and exactly that commit is lost. Other damage is an error.
-    sealed, no index    Damage is always an error, because the seal records where the journal ends.
+    closed, no index    Damage is always an error, because the clean end records where the journal ends.
     index trusted       Reading the damaged batch raises an error. Every other record is readable.
 
 Some bytes have no checksum, and flipping them has no effect: up to 7 bytes of padding after a frame, bytes 88 to 96 of
 a segment's header, and everything after a segment's last frame. `uncovered` lists them, and a test verifies that they
-affect no record. The same holds for the inactive slot of the superblock.
+affect no record. The same holds for the inactive half of the superblock.
 """
 
 import itertools
@@ -29,7 +29,7 @@ from kafkalite.storage.journal.place import resolve
 from tests.kit import damage, small_store
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, LOGS, Answer, Image, Truth, derive
-from tests.unit.storage.kit import Frame, abandon, copy, extents_of, frames_of, journal_of, reboot, state_of, where
+from tests.unit.storage.kit import Frame, abandon, copy, frames_of, journal_of, reboot, regions_of, state_of, where
 
 FAULT_CLASS = "corruption"
 NAMED = r"topic .* partition \d, offsets \d+ to \d+: segment \d+, byte \d+"
@@ -49,7 +49,7 @@ Span = tuple[Path, int, int]
 
 def covered(path: Path) -> list[Span]:
     """The headers and frames of the journal, without what no checksum covers."""
-    spans = [(extent, 0, segment.LINK_AT) for extent in (extent.number for extent in extents_of(path))]
+    spans = [(region, 0, segment.LINK_AT) for region in (region.number for region in regions_of(path))]
     frames = [
         (stored_frame.position >> 32, stored_frame.position & 0xFFFFFFFF, _size(stored_frame))
         for stored_frame in frames_of(path)
@@ -64,16 +64,16 @@ def _size(found: Frame) -> int:
 def uncovered(path: Path) -> list[Span]:
     """Padding, the empty link in each segment's header, and the unused end of each segment."""
     spans = []
-    for extent in extents_of(path):
-        first = extent.number << 32
-        own = [stored_frame for stored_frame in frames_of(path) if stored_frame.position >> 32 == extent.number]
+    for region in regions_of(path):
+        first = region.number << 32
+        own = [stored_frame for stored_frame in frames_of(path) if stored_frame.position >> 32 == region.number]
         spans.append((*where(path, first | segment.LINK_AT), segment.HEADER_SIZE - segment.LINK_AT))
         spans += [
             (*where(path, stored_frame.position + _size(stored_frame)), -stored_frame.length % 8)
             for stored_frame in own
         ]
         end = own[-1].end & segment.BYTE_MASK
-        spans.append((*where(path, first | end), extent.size - end))
+        spans.append((*where(path, first | end), region.size - end))
     return spans
 
 
@@ -131,26 +131,26 @@ def some_bits(at: int) -> range:
 # Without an index
 
 
-def flips_without_index(truth: Truth, bits: Callable[[int], range], *, sealed: bool) -> dict[str, int]:
+def flips_without_index(truth: Truth, bits: Callable[[int], range], *, is_closed: bool) -> dict[str, int]:
     """Turn bits of headers and frames; how often each outcome came."""
     path = truth.path
     last_file, last_byte = where(path, truth.tails[-2])
     outcomes = {"error": 0, "torn end": 0, "whole": 0}
-    mode = f"{'sealed' if sealed else 'open'} {path.name}"
+    mode = f"{'closed' if is_closed else 'open'} {path.name}"
     for file, at, _ in flip_each(covered(path), bits):
         is_last = file == last_file and at >= last_byte
-        outcome = judged(truth, lambda: derive(path), may_lose_last=is_last and not sealed)
+        outcome = judged(truth, lambda: derive(path), may_lose_last=is_last and not is_closed)
         count(f"derive {mode}", file, at, "bit flip")
         outcomes[outcome] += 1
     return outcomes
 
 
-@pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.parametrize("killed", [True, False], ids=["open", "closed"])
 def test_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     """One of each byte, another each time; every one of them takes the long run."""
     truth = small_store.make(path, killed=killed)
     assert derive(path) == truth.answer
-    outcomes = flips_without_index(truth, one_bit, sealed=not killed)
+    outcomes = flips_without_index(truth, one_bit, is_closed=not killed)
     last = truth.tails[-1] - truth.tails[-2]
     assert outcomes["whole"] == 0
     assert 0 < outcomes["torn end"] <= last * 8 if killed else outcomes["torn end"] == 0
@@ -160,14 +160,14 @@ def test_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.parametrize("killed", [True, False], ids=["open", "closed"])
 def test_every_journal_bit_flip_without_index(path: Path, killed: bool) -> None:
     truth = small_store.make(path, killed=killed)
-    assert flips_without_index(truth, every_bit, sealed=not killed)["whole"] == 0
+    assert flips_without_index(truth, every_bit, is_closed=not killed)["whole"] == 0
     check_end_to_end(truth)
 
 
-@pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.parametrize("killed", [True, False], ids=["open", "closed"])
 def test_a_bit_that_no_checksum_covers_changes_no_record(path: Path, killed: bool) -> None:
     """Some bits are turned and the answer compared; with each bit of the unused end it is searched for frames."""
     truth = small_store.make(path, killed=killed)
@@ -230,7 +230,7 @@ def flip_batch(topic: "kafkalite.Topic[bytes | None, bytes | None]", partition: 
 
 
 def reopened(path: Path) -> Truth:
-    """A store that was closed, opened again and killed: of its slots the older may speak of another end."""
+    """A store that was closed, opened again and killed: of its halves the older may speak of another end."""
     truth = small_store.make(path)
     store = kafkalite.connect(path)
     store.topic("plain").append_many([b"since then"] * 3, partition=1)
@@ -241,7 +241,7 @@ def reopened(path: Path) -> Truth:
 
 
 STORES = {
-    "sealed": small_store.make,
+    "closed": small_store.make,
     "killed": lambda path: small_store.make(path, killed=True),
     "reopened": reopened,
 }
@@ -249,13 +249,13 @@ STORES = {
 
 @pytest.mark.parametrize("kind", STORES)
 def test_every_bit_of_the_superblock(path: Path, kind: str) -> None:
-    """One slot is enough, whichever it is; of a store that has only one, its damage is an error."""
+    """One half is enough, whichever it is; of a store that has only one, its damage is an error."""
     truth = STORES[kind](path)
     file = resolve(path).file
-    slots = min(file.stat().st_size, superblock.SIZE) // superblock.SLOT_SIZE
+    halves = min(file.stat().st_size, superblock.SIZE) // superblock.HALF_SIZE
     answers = {state_of(path): derive(path)}
     with file.open("rb") as stream:
-        for _, at, _ in flip_each([(file, 0, slots * superblock.SLOT_SIZE)], every_bit):
+        for _, at, _ in flip_each([(file, 0, halves * superblock.HALF_SIZE)], every_bit):
             count(f"superblock {kind} {path.name}", file, at, "bit flip", unit=64)
             state = superblock.read(stream.fileno(), "s")
             assert state is not None
@@ -275,7 +275,7 @@ def test_a_bit_of_the_superblock_from_end_to_end(
     image = Image(path, tmp_path / "vault")
     file = resolve(path).file
     fields = [*range(0, 128, 5), *range(4088, 4096, 3)]
-    for number, at in enumerate([*fields, *(superblock.SLOT_SIZE + at for at in fields)]):
+    for number, at in enumerate([*fields, *(superblock.HALF_SIZE + at for at in fields)]):
         image.restore()
         if number % 2:
             reboot(monkeypatch)
@@ -289,7 +289,7 @@ def test_a_bit_of_the_superblock_from_end_to_end(
 # From end to end
 
 
-@pytest.mark.parametrize("kind", ["sealed", "killed"])
+@pytest.mark.parametrize("kind", ["closed", "killed"])
 def test_a_bit_of_the_journal_from_end_to_end(path: Path, tmp_path: Path, kind: str) -> None:
     """Opened without its index, a damaged journal is refused and left as it is, or opens to what it may."""
     truth = STORES[kind](path)
@@ -352,7 +352,7 @@ def test_canary_without_witnesses(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(Journal, "search", lambda *_: iter(()))
     monkeypatch.setattr(Journal, "search_headless", lambda *_: iter(()))
     with LEDGER.isolated() as mine, pytest.raises(pytest.fail.Exception, match="wrong answer"):
-        flips_without_index(truth, one_bit, sealed=False)
+        flips_without_index(truth, one_bit, is_closed=False)
     assert mine.results["lost"] > 0
 
 
@@ -368,10 +368,10 @@ def test_canary_a_reader_without_checksums(tmp_path: Path, monkeypatch: pytest.M
         assert store.check().ok
 
 
-def test_canary_a_seal_that_outlives_its_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Were an earlier life's seal left in the other slot, a bit in the newest would cut off all that came since."""
+def test_canary_a_clean_end_that_outlives_its_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Were an earlier clean end left in the other half, a bit in the newest would cut off all that came since."""
     write = superblock.write
-    monkeypatch.setattr(superblock, "write", lambda fd, now: write(fd, now) if now.generation != 6 else None)
+    monkeypatch.setattr(superblock, "write", lambda fd, now: write(fd, now) if now.write_number != 6 else None)
     truth = reopened(tmp_path / "s")
-    with damage.flip(tmp_path / "s" / "superblock", state_of(tmp_path / "s").generation % 2 * 4096 + 40):
+    with damage.flip(tmp_path / "s" / "superblock", state_of(tmp_path / "s").write_number % 2 * 4096 + 40):
         assert derive(tmp_path / "s") == truth.answers[-2]

@@ -21,7 +21,7 @@ from tests.kit.ledger import LEDGER
 from tests.kit.mounts import in_mount_namespace
 from tests.kit.procs import python
 from tests.kit.small_store import LAYOUTS
-from tests.unit.storage.kit import extents_of
+from tests.unit.storage.kit import regions_of
 
 FAULT_CLASS = "full disks"
 
@@ -198,7 +198,7 @@ def test_segment_truncated_under_an_open_store_before_a_read(tmp_path: Path, nam
 
 def cut_and_read(truth: small_store.Truth, length: int, *, is_mapped: bool) -> str:
     """Cut the newest segment, and read all: in a child."""
-    last = extents_of(truth.path)[-1]
+    last = regions_of(truth.path)[-1]
     file = truth.path if truth.path.is_file() else max(truth.path.glob("*.segment"))
     with kafkalite.connect(truth.path) as store:
         if is_mapped and small_store.contents(store) != truth.answer:

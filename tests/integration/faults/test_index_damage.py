@@ -101,7 +101,7 @@ def harmed(truth: Truth, vault: Path, seed: int, count: int) -> list[str]:
 
 
 def test_a_damaged_index_of_a_closed_store(path: Path, tmp_path: Path) -> None:
-    """The seal names the index byte for byte: one that is another is not opened."""
+    """The clean end names the index byte for byte: one that is another is not opened."""
     truth = small_store.make(path)
     assert harmed(truth, tmp_path / "vault", 1, DAMAGES) == []
     LEDGER.acknowledged(truth.record_count)

@@ -1,8 +1,9 @@
 """Duplicated, misdirected, zeroed and torn blocks of 512 bytes and 4 KiB, in both layouts.
 
-Every pair of journal blocks is tried without the index, both in an unsealed store, where recovery must find the end,
-and in a sealed one. Some pairs are also tried end to end, with the index. A frame's checksum chain covers its position,
-so a valid frame is invalid anywhere else. Zeroed blocks are distinguished from the journal's end by the later frames.
+Every pair of journal blocks is tried without the index, both in a store without a clean end, where recovery must find
+the end, and in a cleanly closed one. Some pairs are also tried end to end, with the index. A frame's checksum chain
+covers its position, so a valid frame is invalid anywhere else. Zeroed blocks are distinguished from the journal's end
+by the later frames.
 
 The allowed results are those of `test_bit_flips`: an error, or all records if only bytes without a checksum were hit.
 A store that was not closed may also lose its last commits, if no remaining frame confirms that they were flushed.
@@ -25,7 +26,7 @@ from tests.kit.damage import PAGE, SECTOR, Damage
 from tests.kit.forked_child import ForkedChild
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, LOGS, Image, Truth, derive
-from tests.unit.storage.kit import extents_of, frames_of, state_of
+from tests.unit.storage.kit import frames_of, regions_of, state_of
 
 FAULT_CLASS = "corruption"
 
@@ -75,7 +76,7 @@ def outcome(truth: Truth, *, may_lose_from: int) -> str:
 
 
 @pytest.mark.parametrize("unit", [SECTOR, PAGE])
-@pytest.mark.parametrize("killed", [True, False], ids=["open", "sealed"])
+@pytest.mark.parametrize("killed", [True, False], ids=["open", "closed"])
 def test_a_block_of_the_journal(path: Path, unit: int, killed: bool) -> None:
     truth = small_store.make(path, killed=killed, segment_size=8 * unit if unit == SECTOR else 2 * unit)
     outcomes = {"error": 0, "whole": 0, "torn end": 0, "wrong": 0}
@@ -134,7 +135,7 @@ def _note_frames(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def noting(path: Path, **settings: Any) -> Truth:
         truth = make(path, **settings)
-        STARTS[path] = {extent.number: extent.start for extent in extents_of(path)}
+        STARTS[path] = {region.number: region.start for region in regions_of(path)}
         LASTING[path] = [stored_frame.position for stored_frame in frames_of(path)]
         return truth
 
@@ -193,7 +194,7 @@ def read_around(store: kafkalite.Store, truth: Truth, file: Path, before: bytes)
 
 @pytest.mark.parametrize("unit", [SECTOR, PAGE])
 def test_a_block_of_the_superblock(path: Path, tmp_path: Path, unit: int) -> None:
-    """A slot over the other, or neither: right, or an error; never a new store."""
+    """A half over the other, or neither: right, or an error; never a new store."""
     truth = small_store.make(path)
     image = Image(path, tmp_path / "vault")
     file = path if path.is_file() else path / "superblock"
@@ -209,12 +210,12 @@ def test_a_block_of_the_superblock(path: Path, tmp_path: Path, unit: int) -> Non
             LEDGER.fault(f"connect {path.name}", f"{file.name}:{hit}", f"{name} {unit}")
 
 
-def test_damage_to_the_seal_and_the_last_commit_is_an_error(path: Path) -> None:
-    """Without its seal the store looks as if it had crashed, but the index shows that the commit was complete."""
+def test_damage_to_the_clean_end_and_the_last_commit_is_an_error(path: Path) -> None:
+    """Without its clean end the store looks as if it had crashed, but the index shows that the commit was complete."""
     truth = small_store.make(path)
-    seal_start = state_of(path).generation % 2 * superblock.SLOT_SIZE
+    half_start = state_of(path).write_number % 2 * superblock.HALF_SIZE
     file, start = place_of(truth, truth.tails[-2])
-    damage.zero_block(resolve(path).file, seal_start)
+    damage.zero_block(resolve(path).file, half_start)
 
     with damage.overwrite(file, start, bytes(truth.tails[-1] - truth.tails[-2])):
         for _ in range(2):

@@ -17,7 +17,7 @@ import kafkalite
 from examples.flights.flights import Flight, read_flights
 from kafkalite.formats.records.envelope import parse
 from kafkalite.storage.journal.place import resolve
-from tests.integration.faults.outage import INDEXES, Cut, index_beside, is_sealed, put_beside
+from tests.integration.faults.outage import INDEXES, Cut, has_clean_end, index_beside, put_beside
 from tests.kit.csv_lines import sha256, weave
 from tests.kit.ledger import LEDGER
 from tests.kit.power import KEPT, LOST, Disk, Machine, scratch, torn
@@ -112,8 +112,10 @@ def cuts(run: Run, seed: int, torn_fates: int) -> Iterator[Cut]:
         for fate in (LOST, KEPT, *(torn(draw.randrange(2**32)) for _ in range(torn_fates))):
             image = disk.cut(fate)
             kind = draw.choice(INDEXES)
-            sealed = is_sealed(image, STORE_NAME)
-            yield Cut(moment, fate.name, image, index_beside(kind, now, older, draw, is_sealed=sealed), kind, None)
+            is_closed = has_clean_end(image, STORE_NAME)
+            yield Cut(
+                moment, fate.name, image, index_beside(kind, now, older, draw, has_clean_end=is_closed), kind, None
+            )
 
 
 def verify_store(run: Run, cut: Cut, place: Path) -> None:

@@ -248,7 +248,7 @@ def test_dropped_write_is_detected_through_a_later_commit(workshop: Path, layout
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("durability", DURABILITIES)
 def test_a_closed_store_notices_every_write_that_the_disk_dropped(workshop: Path, layout: str, durability: str) -> None:
-    """The seal says where it ends."""
+    """The clean end says where it ends."""
     recording = told("close and open", layout, durability, workshop)
     refused = [
         is_refused(recording, without(recording, number), workshop / "place") for number in frame_writes(recording)
@@ -371,17 +371,18 @@ def test_canary_a_segment_freed_before_it_is_unlinked(workshop: Path, monkeypatc
 
 
 @pytest.mark.full
-def test_canary_a_superblock_before_the_segment_that_it_seals(workshop: Path) -> None:
-    """The seal is flushed, and the frames before it come later: what a reordered close would be."""
+def test_canary_a_superblock_before_the_segment_that_it_ends_in(workshop: Path) -> None:
+    """The clean end is flushed, and the frames before it come later: what a reordered close would be."""
     recording = told("close and open", "s", "none", workshop)
     machine = recording.machine
-    seal = next(
+    clean_end = next(
         number for number, change in enumerate(machine.changes)
-        if change.kind == "write" and change.size == superblock.SLOT_SIZE
-        and (state := superblock.decode(change.data)) is not None and state.state is superblock.SuperblockState.SEALED
+        if change.kind == "write" and change.size == superblock.HALF_SIZE
+        and (state := superblock.decode(change.data)) is not None and state.state is
+        superblock.SuperblockState.CLOSED_CLEANLY
     )  # fmt: skip
-    late = max(number for number in range(seal) if machine.changes[number].kind == "flush")
-    machine.changes.insert(seal + 1, machine.changes.pop(late))
+    late = max(number for number in range(clean_end) if machine.changes[number].kind == "flush")
+    machine.changes.insert(clean_end + 1, machine.changes.pop(late))
     lost, torn, wrong = judged(recording, workshop)
     assert lost + torn + wrong > 0
 

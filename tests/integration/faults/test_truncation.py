@@ -3,7 +3,7 @@
 docs/durability.md allows a prefix in one case ("the disk loses the newest records"): the store was not closed, its
 index is missing, and the newest segment is lost with its header. Every other case gives an error or all records:
 
-    superblock     One whole slot is enough. None is an error, even at length zero if segments hold records.
+    superblock     One whole half is enough. None is an error, even at length zero if segments hold records.
     segments       One that is shorter than its header says is an error. A missing header is an error in a closed
                    store, and in the first segment of the era.
     index          It is rebuilt if it is shorter than the superblock or its own page count says.
@@ -28,7 +28,7 @@ from tests.kit import damage, small_store
 from tests.kit.forked_child import ForkedChild, forked
 from tests.kit.ledger import LEDGER
 from tests.kit.small_store import LAYOUTS, Image, Truth, derive, files_of
-from tests.unit.storage.kit import extents_of, reboot, state_of
+from tests.unit.storage.kit import reboot, regions_of, state_of
 
 FAULT_CLASS = "corruption"
 
@@ -39,7 +39,7 @@ def path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return store_path
 
 
-@pytest.fixture(params=[False, True], ids=["sealed", "killed"])
+@pytest.fixture(params=[False, True], ids=["closed", "killed"])
 def truth(request: pytest.FixtureRequest, path: Path) -> Truth:
     return small_store.make(path, killed=request.param)
 
@@ -81,7 +81,7 @@ def outcome(truth: Truth, prefix: small_store.Answer | None) -> str:
 def test_every_length_of_every_segment(truth: Truth) -> None:
     """Without its header the newest segment of a store that was not closed reads as a tail that disappeared."""
     is_open = state_of(truth.path).state is superblock.SuperblockState.OPEN
-    last = extents_of(truth.path)[-1]
+    last = regions_of(truth.path)[-1]
     prefix = until_last_segment(truth) if is_open else None
     for file in small_store.journal_files(truth.path)[-2:]:
         is_newest = file.name in (f"{last.number:020d}.segment", truth.path.name)
@@ -96,13 +96,13 @@ def test_every_length_of_every_segment(truth: Truth) -> None:
 
 @pytest.mark.full
 def test_every_length_of_the_superblock(truth: Truth) -> None:
-    """One whole slot is enough."""
+    """One whole half is enough."""
     file = resolve(truth.path).file
     with damage.cut(file, min(file.stat().st_size - 1, superblock.SIZE)):
         for length in lengths(file):
             result = outcome(truth, {})
             if truth.path.is_dir():
-                assert result == ("whole" if length >= superblock.SLOT_SIZE else "error"), length
+                assert result == ("whole" if length >= superblock.HALF_SIZE else "error"), length
             else:
                 assert result == ("error" if length > 0 else "prefix"), length
             LEDGER.fault(f"derive {truth.path.name}", length // 64, "superblock cut")

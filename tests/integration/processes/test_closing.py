@@ -101,7 +101,7 @@ def close_under_threads(path: Path, directory: Path, rounds: int) -> None:
     assert not strange, [f"{type(error).__name__}: {error}" for error in strange]
 
 
-# Once broken: an append that overlaps the closing is acknowledged, and lost after the seal.
+# Once broken: an append that overlaps the closing is acknowledged, and lost after the clean end.
 def test_closed_while_threads_append_and_read(fork: Fork, place: Path, tmp_path: Path) -> None:
     fork(history.create, place, segment_bytes=512 * 1024, durability="none").result()
     closer: Forked = fork(close_under_threads, place, tmp_path, 15)

@@ -247,7 +247,7 @@ def test_the_parents_locks_outlive_its_child(fork: Fork, board: Board, place: Pa
     state = superblock.read(fd, str(place))
     os.close(fd)
     assert state is not None
-    assert state.state is superblock.SuperblockState.OPEN, "somebody sealed the store while the parent had it open"
+    assert state.state is superblock.SuperblockState.OPEN, "somebody wrote a clean end while the parent had it open"
     board[GO] = 1
     parent.wait_stopped()
     error = fork(send_in_vain, place).result()

@@ -225,7 +225,7 @@ def test_conditional_appends_of_threads_and_processes_make_a_serial_history(fork
 
 
 def open_write_close(path: Path, acks: Path, writer: int, rounds: int) -> None:
-    """A store opened, written and closed over and over: sealed whenever nobody else has it."""
+    """A store opened, written and closed over and over: closed cleanly whenever nobody else has it."""
     number = 0
     for _ in range(rounds):
         with kafkalite.connect(path) as store:

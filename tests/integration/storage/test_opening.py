@@ -11,7 +11,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.system import disk
 from tests.kit.procs import python
-from tests.unit.storage.kit import abandon, state_of, unsealed, values
+from tests.unit.storage.kit import abandon, marked_open, state_of, values
 from tests.unit.storage.opening_kit import NAMES, content, filled, holds, rebuilds
 
 __all__ = ["rebuilds"]  # fixtures
@@ -32,7 +32,7 @@ os._exit(7)
     assert rebuilds == []
 
 
-# Fails (SIGBUS) as long as LMDB opens a sealed index without a look at its file's size.
+# Fails (SIGBUS) as long as LMDB opens a cleanly closed index without a look at its file's size.
 def test_a_truncated_index_never_kills_the_process(path: Path) -> None:
     filled(path)
     with resolve(path).index.open("r+b") as stream:
@@ -100,7 +100,7 @@ def _values_of(path: Path) -> list[bytes | None]:
 
 
 @pytest.mark.needs("root", "nobody")
-def test_a_sealed_store_is_read_without_the_permission_to_write(public_path: Path) -> None:
+def test_a_closed_store_is_read_without_the_permission_to_write(public_path: Path) -> None:
     filled(public_path)
     before = content(public_path)
     assert as_nobody(lambda: _values_of(public_path)) == str(NAMES)
@@ -117,7 +117,7 @@ def test_a_sealed_store_is_read_without_the_permission_to_write(public_path: Pat
 @pytest.mark.needs("root", "nobody")
 def test_a_store_that_was_not_closed_is_read_without_the_permission_to_write(public_path: Path) -> None:
     filled(public_path)
-    abandon(unsealed(public_path))
+    abandon(marked_open(public_path))
     answer = as_nobody(lambda: _values_of(public_path))
     assert answer == str(_values_of(public_path))
 

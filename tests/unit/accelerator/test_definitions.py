@@ -163,18 +163,18 @@ def shared_page_constants() -> Constants:
     page.set_flush_due(500)
     words = page.flush_words.tolist()
 
-    first_slot = words.index(first_end)
-    slot = words[first_slot : words.index(second_end)]
+    first_pair = words.index(first_end)
+    pair = words[first_pair : words.index(second_end)]
     return {
         "FLUSH_WORD_COUNT": words.index(2),
         "FLUSH_WORD_TOOK_US": words.index(30 + 40),
         "FLUSH_WORD_DUE_NS": words.index(500),
-        "FLUSH_WORD_FIRST_SLOT": first_slot,
+        "FLUSH_WORD_FIRST_PAIR": first_pair,
         "FLUSH_WORDS": len(words),
-        "FLUSH_SLOTS": len(words[first_slot:]) // len(slot),
-        "SLOT_WORD_END": slot.index(first_end),
-        "SLOT_WORD_CHECK": slot.index(first_end ^ shared_page._CHECK),
-        "SLOT_WORDS": len(slot),
+        "FLUSH_PAIRS": len(words[first_pair:]) // len(pair),
+        "PAIR_WORD_END": pair.index(first_end),
+        "PAIR_WORD_CHECK": pair.index(first_end ^ shared_page._CHECK),
+        "PAIR_WORDS": len(pair),
         "FLUSH_CHECK": shared_page._CHECK,
     }
 

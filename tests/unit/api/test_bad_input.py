@@ -203,10 +203,10 @@ def test_a_store_of_a_newer_format_is_refused_and_left_as_it_is(tmp_path: Path) 
 def newer(path: Path) -> bytes:
     """Make a store one of a later format version, its checksums being right."""
     data = bytearray(path.read_bytes())
-    for start in range(0, superblock.SIZE, superblock.SLOT_SIZE):
+    for start in range(0, superblock.SIZE, superblock.HALF_SIZE):
         if data[start : start + 8] == superblock.MAGIC:
             struct.pack_into(">H", data, start + 8, superblock.FORMAT_VERSION + 1)
-            end = start + superblock.SLOT_SIZE - 8
+            end = start + superblock.HALF_SIZE - 8
             struct.pack_into(">Q", data, end, hash64(bytes(data[start:end])))
     path.write_bytes(data)
     return bytes(data)

@@ -78,11 +78,11 @@ def test_the_generator_refuses_a_released_version(tmp_path: Path, monkeypatch: p
 
 def test_the_golden_stores_of_this_version_have_its_format_and_index_schema(tmp_path: Path) -> None:
     path = extract(kafkalite.__version__, "closed", "directory", tmp_path)
-    slot = (path / "superblock").read_bytes()
+    half = (path / "superblock").read_bytes()
 
     # The fields' offsets are those in docs/format.md.
-    format_version = int.from_bytes(slot[8:10])
-    index_schema = int.from_bytes(slot[88:92])
+    format_version = int.from_bytes(half[8:10])
+    index_schema = int.from_bytes(half[88:92])
 
     hint = "run `python -m tests.kit.release_stores`"
     assert format_version == superblock.FORMAT_VERSION, hint
@@ -258,7 +258,7 @@ def kinds_in_the_journal(path: Path) -> Iterator[tuple[str, object]]:
     followed = reader.find_path({segment.number: segment for segment in segments if segment.first[0]}, block["era"])
     assert any(segment.is_linked for segment in followed)
     assert path.is_dir() or any(segment.data.startswith(b"klvacant") for segment in segments)
-    for committed in reader.committed_frames(followed, segments, block["seal"]):
+    for committed in reader.committed_frames(followed, segments, block["clean_end"]):
         yield "frame", committed.kind
         yield from (("frame flag", 1 << bit) for bit in range(8) if committed.flags >> bit & 1)
         if committed.kind == frame.BATCH:

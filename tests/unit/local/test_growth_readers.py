@@ -134,7 +134,7 @@ def test_a_wakeup_reaches_only_the_readers_of_its_log(store: Store) -> None:
 
 @pytest.mark.real_time
 @pytest.mark.parametrize(
-    ("grown", "expected"), [([16], [0]), ([150], [2]), (list(range(100, 100 + wakeup.MAX_SLOTS + 1)), [0, 1, 2])]
+    ("grown", "expected"), [([16], [0]), ([150], [2]), (list(range(100, 100 + wakeup.MAX_FLAGS + 1)), [0, 1, 2])]
 )
 @pytest.mark.parametrize("can_watch", [True, False], ids=["watching", "receiving"])
 def test_a_loop_wakes_only_the_tasks_of_a_log(

@@ -112,10 +112,10 @@ def abandon(store: kafkalite.Store) -> None:
     store._handle.is_closed = True
 
 
-def unsealed(path: Path) -> kafkalite.Store:
-    """Open a store, and unseal it as its first write would."""
+def marked_open(path: Path) -> kafkalite.Store:
+    """Open a store, and mark it as open as its first write would."""
     store = kafkalite.connect(path)
-    engine_of(store).unseal()
+    engine_of(store).prepare_to_write()
     return store
 
 
@@ -187,18 +187,18 @@ def journal_of(path: Path) -> Journal:
     return Journal(resolve(path).segments(store_id), store_id)
 
 
-def extents_of(path: Path) -> list[segment.Extent]:
+def regions_of(path: Path) -> list[segment.Region]:
     """Return the locations of a store's segments that have a valid header."""
-    return [extent for extent in journal_of(path).segments.extents() if extent.header]
+    return [region for region in journal_of(path).segments.regions() if region.header]
 
 
 def frames_of(path: Path, log_id: int | None = None) -> list[Frame]:
     """Return the valid frames of all segments by position. With `log_id`, return only that log's nonempty frames."""
     frames: list[Frame] = []
     with contextlib.closing(journal_of(path)) as journal:
-        for extent in journal.segments.extents():
-            if extent.header:
-                frames.extend(journal.search(extent.header.start))
+        for region in journal.segments.regions():
+            if region.header:
+                frames.extend(journal.search(region.header.start))
 
     if log_id is None:
         return frames
@@ -211,8 +211,8 @@ def where(path: Path, position: int) -> tuple[Path, int]:
     byte = segment.byte_of(position)
     if path.is_dir():
         return path / f"{number:020d}.segment", byte
-    (extent,) = [extent for extent in extents_of(path) if extent.number == number]
-    return path, extent.start + byte
+    (region,) = [region for region in regions_of(path) if region.number == number]
+    return path, region.start + byte
 
 
 def patch(path: Path, position: int, data: bytes) -> None:

@@ -20,11 +20,11 @@ from tests.unit.storage.kit import (
     copied,
     flip,
     frames_of,
+    marked_open,
     patch,
     reboot,
     sized,
     state_of,
-    unsealed,
     values,
     where,
 )
@@ -57,7 +57,7 @@ def test_rebuild_ignores_frames_after_a_truncation(path: Path, monkeypatch: pyte
     for era in range(2, 4):
         reboot(monkeypatch)
         resolve(place).index.unlink()
-        with unsealed(place) as store:
+        with marked_open(place) as store:
             assert values(store) == [b"A", b"B", b"E"]
             assert state_of(place).era == era
             assert store.check().ok

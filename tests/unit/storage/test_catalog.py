@@ -34,7 +34,7 @@ def test_names_that_are_refused(name: str) -> None:
         check_name(name)
 
 
-def test_partitions_of_one_extent_and_of_several() -> None:
+def test_partitions_of_one_log_range_and_of_several() -> None:
     state = TopicState("t", VALUE, 1)
     assert state.partition_count == 3
     assert state.log_id(0) == 16
@@ -127,7 +127,7 @@ def test_a_handle_of_a_deleted_topic_fails_and_writes_nothing(path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("extents", "first", "expected"),
+    ("log_ranges", "first", "expected"),
     [
         ([[16, 3]], 19, [[16, 5]]),
         ([[16, 3]], 20, [[16, 3], [20, 2]]),
@@ -135,12 +135,12 @@ def test_a_handle_of_a_deleted_topic_fails_and_writes_nothing(path: Path) -> Non
         ([[16, 3], [30, 1]], 40, [[16, 3], [30, 1], [40, 2]]),
     ],
 )
-def test_logs_that_are_added_join_the_last_extent_or_begin_another(
-    extents: list[list[int]], first: int, expected: list[list[int]]
+def test_logs_that_are_added_join_the_last_log_range_or_begin_another(
+    log_ranges: list[list[int]], first: int, expected: list[list[int]]
 ) -> None:
-    before = [list(extent) for extent in extents]
-    assert catalog.extended(extents, first, 2) == expected
-    assert extents == before
+    before = [list(log_range) for log_range in log_ranges]
+    assert catalog.extended(log_ranges, first, 2) == expected
+    assert log_ranges == before
 
 
 def test_growing_is_one_commit_and_moves_no_partition(engine: Engine) -> None:

@@ -104,7 +104,7 @@ def test_commit_without_a_flush_wait_is_visible_at_once(path: Path, bad_disk: Ba
         positions = engine_of(store).index.positions()
         assert positions.durable == positions.tail
         assert store.check().ok
-    assert state_of(path).state is SuperblockState.SEALED
+    assert state_of(path).state is SuperblockState.CLOSED_CLEANLY
 
 
 def test_interval_store_is_flushed_in_the_background(path: Path, manual_clock: ManualClock) -> None:
@@ -368,7 +368,7 @@ def test_flushed_position_in_the_shared_page_outlives_the_process(
         assert store.check().ok
 
 
-def test_full_disk_at_the_last_close_defers_sealing_to_the_next_open(path: Path) -> None:
+def test_full_disk_at_the_last_close_defers_the_clean_end_to_the_next_open(path: Path) -> None:
     """All is acknowledged and on the disk: there is nothing that closing could report."""
 
     def full(self: Flusher, *_: object) -> None:
@@ -383,7 +383,7 @@ def test_full_disk_at_the_last_close_defers_sealing_to_the_next_open(path: Path)
     with kafkalite.connect(path) as store:
         assert values(store) == [b"x"]
         assert store.check().ok
-    assert state_of(path).state is SuperblockState.SEALED
+    assert state_of(path).state is SuperblockState.CLOSED_CLEANLY
 
 
 def test_flushed_position_beyond_the_tail_is_ignored(engine: Engine) -> None:

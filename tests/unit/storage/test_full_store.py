@@ -132,7 +132,7 @@ def test_a_steady_workload_continues_after_maintenance(
     if state == "freed":
         gateway.store.delete_topic("burst")
     getattr(gateway, maintenance)()
-    assert max(extent.size for extent in engine_of(gateway.store).journal.segments.extents()) == FIRST_SIZE
+    assert max(region.size for region in engine_of(gateway.store).journal.segments.regions()) == FIRST_SIZE
     if state == "full":
         gateway.store.delete_topic("burst")
     gateway.work()
@@ -372,4 +372,4 @@ def test_a_vacuum_does_not_join_a_logs_copies_in_one_segment(open_store: OpenSto
     store.close()
     before, after, _ = kafkalite.vacuum(path)
     assert after < before
-    assert {extent.size for extent in engine_of(open_store(path)).journal.segments.extents()} == {FIRST_SIZE}
+    assert {region.size for region in engine_of(open_store(path)).journal.segments.regions()} == {FIRST_SIZE}

@@ -39,9 +39,9 @@ def test_moved_store_continues_and_never_touches_a_new_store_at_its_old_path(
 
     background.finish(60)  # it may be preparing the next segment
     stats = old.admin.stats()
-    extents = engine_of(old).journal.segments.extents()
-    assert stats.segments == sum(extent.header is not None for extent in extents)  # a prepared one has none
-    assert stats.journal_bytes == sum(extent.size for extent in extents)
+    regions = engine_of(old).journal.segments.regions()
+    assert stats.segments == sum(region.header is not None for region in regions)  # a prepared one has none
+    assert stats.journal_bytes == sum(region.size for region in regions)
 
     old.backup(tmp_path / "copy.klite")
     assert values(open_store(tmp_path / "copy.klite")) == of_old

@@ -32,10 +32,10 @@ from tests.unit.storage.kit import (
     abandon,
     abandon_at,
     copied,
+    marked_open,
     reboot,
     remount,
     state_of,
-    unsealed,
     values,
 )
 from tests.unit.storage.opening_kit import NAMES, content, filled, holds, rebuilds
@@ -124,13 +124,13 @@ def test_closing_leaves_journal_superblock_and_index(path: Path) -> None:
     assert names == (
         {"superblock", f"{1:020d}.segment", "index"} if path.is_dir() else {path.name, f"{path.name}-index"}
     )
-    assert state_of(path).state is SuperblockState.SEALED
+    assert state_of(path).state is SuperblockState.CLOSED_CLEANLY
 
 
 def test_superblock_is_marked_open_before_any_write(path: Path) -> None:
     filled(path)
     store = kafkalite.connect(path)
-    assert state_of(path).state is SuperblockState.SEALED
+    assert state_of(path).state is SuperblockState.CLOSED_CLEANLY
     assert engine_of(store).write_index(lambda _: state_of(path).state) is SuperblockState.OPEN
     assert store.check().ok
     store.close()
@@ -145,7 +145,7 @@ def test_last_handle_closes_the_engine(path: Path) -> None:
     assert state_of(path).state is SuperblockState.OPEN
     assert second.check().ok
     second.close()
-    assert state_of(path).state is SuperblockState.SEALED
+    assert state_of(path).state is SuperblockState.CLOSED_CLEANLY
 
 
 def test_opening_and_closing_interrupted_at_every_step_lose_nothing(path: Path) -> None:
@@ -154,7 +154,7 @@ def test_opening_and_closing_interrupted_at_every_step_lose_nothing(path: Path) 
         try:
             with Fault(at, Killed):
                 engine = open_engine(path)
-                engine.unseal()
+                engine.prepare_to_write()
                 engine.close()
         except Killed:
             abandon_at(path)
@@ -169,7 +169,7 @@ def test_opening_and_closing_interrupted_at_every_step_lose_nothing(path: Path) 
 # Trust
 
 
-def test_a_sealed_store_is_trusted(path: Path, rebuilds: list[Path], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_store_is_trusted(path: Path, rebuilds: list[Path], monkeypatch: pytest.MonkeyPatch) -> None:
     filled(path)
     reboot(monkeypatch)
     holds(path)
@@ -207,7 +207,7 @@ def test_another_boot_or_an_unknown_one_is_not_trusted(
     filled(path)
     if boot == "none":
         monkeypatch.setattr(disk, "boot_id", lambda: bytes(16))
-    abandon(unsealed(path))
+    abandon(marked_open(path))
     if boot == "another":
         reboot(monkeypatch)
     holds(path)
@@ -220,13 +220,13 @@ def test_an_index_of_another_mount_is_not_trusted(
 ) -> None:
     """Whatever was not flushed before the unmount may be lost, in the same boot too."""
     filled(path)
-    abandon(unsealed(path))
+    abandon(marked_open(path))
     remount(monkeypatch)
     holds(path)
     assert rebuilds == [path]
 
 
-def test_a_sealed_store_is_trusted_in_another_mount(
+def test_a_closed_store_is_trusted_in_another_mount(
     path: Path, rebuilds: list[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     filled(path)
@@ -287,8 +287,8 @@ def _another_schema(path: Path) -> None:
     block = state_of(path)
     file = resolve(path).file
     with file.open("r+b") as stream:
-        changed = block._replace(index_schema=index.SCHEMA + 1, generation=block.generation + 1)
-        stream.seek(changed.generation % 2 * superblock.SLOT_SIZE)
+        changed = block._replace(index_schema=index.SCHEMA + 1, write_number=block.write_number + 1)
+        stream.seek(changed.write_number % 2 * superblock.HALF_SIZE)
         stream.write(superblock.encode(changed))
 
 
@@ -310,7 +310,7 @@ def test_replaced_index_is_rebuilt_after_a_crash(
     path: Path, rebuilds: list[Path], damage: Callable[[Path], None]
 ) -> None:
     filled(path)
-    abandon(unsealed(path))
+    abandon(marked_open(path))
     damage(path)
     holds(path)
     assert rebuilds == [path]
@@ -328,14 +328,14 @@ def test_an_older_copy_of_the_index_put_back_is_noticed(path: Path, rebuilds: li
     assert rebuilds == [path]
 
 
-@pytest.mark.parametrize("leaves", ["sealed", "open"])
+@pytest.mark.parametrize("leaves", ["closed", "open"])
 def test_journal_without_its_index_is_a_complete_store(
     path: Path, tmp_path: Path, rebuilds: list[Path], leaves: str
 ) -> None:
     store = kafkalite.connect(path)
     for name in NAMES:
         store.topic("t", partitions=2).append(name, partition=0)
-    if leaves == "sealed":
+    if leaves == "closed":
         store.close()
     copy = copied(path, tmp_path, "copy")
     if leaves == "open":
@@ -376,11 +376,11 @@ def test_a_newer_format_is_refused_and_nothing_changed(path: Path) -> None:
     state = state_of(path)
     with file.open("r+b") as stream:
         for number in range(2):
-            slot = bytearray(superblock.encode(state._replace(generation=number + 8)))
-            pack_into(">H", slot, 8, superblock.FORMAT_VERSION + 1)
-            pack_into(">Q", slot, superblock.SLOT_SIZE - 8, hash64(bytes(slot[:-8])))
-            stream.seek(number * superblock.SLOT_SIZE)
-            stream.write(slot)
+            half = bytearray(superblock.encode(state._replace(write_number=number + 8)))
+            pack_into(">H", half, 8, superblock.FORMAT_VERSION + 1)
+            pack_into(">Q", half, superblock.HALF_SIZE - 8, hash64(bytes(half[:-8])))
+            stream.seek(number * superblock.HALF_SIZE)
+            stream.write(half)
     before = content(path)
     with pytest.raises(StoreVersionError, match="upgrade"):
         kafkalite.connect(path)

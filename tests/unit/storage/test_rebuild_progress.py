@@ -14,7 +14,7 @@ from kafkalite.storage import opening, recovery
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import clock, disk, locks
 from kafkalite.system.shared_page import SharedPage, read_rebuild_steps
-from tests.unit.storage.kit import abandon, reboot, unsealed, values
+from tests.unit.storage.kit import abandon, marked_open, reboot, values
 from tests.unit.storage.opening_kit import NAMES, filled
 
 SECONDS_PER_FRAME = 4
@@ -41,7 +41,7 @@ def test_a_short_rebuild_logs_its_reason_without_a_warning(
     if cause == "missing":
         resolve(path).index.unlink()
     else:
-        abandon(unsealed(path))
+        abandon(marked_open(path))
         reboot(monkeypatch)
     caplog.set_level("INFO", "kafkalite")
 

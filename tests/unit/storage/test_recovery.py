@@ -25,11 +25,11 @@ from tests.unit.storage.kit import (
     append,
     batch,
     copied,
-    extents_of,
     flip,
     frames_of,
     patch,
     reboot,
+    regions_of,
     sized,
     state_of,
     values,
@@ -150,7 +150,7 @@ def test_a_store_of_many_segments(path: Path, monkeypatch: pytest.MonkeyPatch) -
     for number in range(30):
         topic.append(b"%d" % number * 100_000 if number < 10 else b"%d" % number * 50_000)
     expected = values(store)
-    assert len(engine_of(store).journal.segments.extents()) > 5
+    assert len(engine_of(store).journal.segments.regions()) > 5
     abandon(store)
     reboot(monkeypatch)
     assert recovered(path) == expected
@@ -293,10 +293,10 @@ def test_flipped_bit_in_acknowledged_data_raises_and_discards_nothing(path: Path
         for where_ in (random_.randrange(4), random_.randrange(4, 40), random_.randrange(40, 40 + stored.length)):
             place = copied(path, tmp_path, f"copy{number}-{where_}")
             flip(place, stored.position + where_, random_.randrange(8))
-            before = {extent.number: extent.size for extent in extents_of(place)}
+            before = {region.number: region.size for region in regions_of(place)}
             with pytest.raises(CorruptRecordError, match="acknowledged"):
                 kafkalite.connect(place)
-            assert {extent.number: extent.size for extent in extents_of(place)} == before
+            assert {region.number: region.size for region in regions_of(place)} == before
             assert not resolve(place).index.exists()
             flip(place, stored.position + where_, 0)
 

@@ -12,7 +12,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.stats import PartitionWatch
 from kafkalite.system.locks import CLEANER, TaskLock
 from tests.unit.storage import kit
-from tests.unit.storage.kit import unsealed
+from tests.unit.storage.kit import marked_open
 from tests.unit.storage.stats_kit import path
 
 __all__ = ["path"]  # fixtures
@@ -55,7 +55,7 @@ def test_counters_outlive_a_close_and_restart_with_the_index(path: Path) -> None
         assert store.admin.stats().records == before.records
         assert store.admin.stats().commits == before.commits
     resolve(path).index.unlink()
-    with unsealed(path) as store:
+    with marked_open(path) as store:
         totals = store.admin.stats()
         assert totals.records == 0
         assert totals.commits == 0

@@ -71,7 +71,7 @@ TRANSACTION = TransactionLog(
 )  # fmt: skip
 INTERNAL = {
     "too many partitions": topic(logs=[[100, 2**30]]),
-    "too many in two extents": topic(logs=[[40, 1], [100, 1_000_000]]),
+    "too many in two log ranges": topic(logs=[[40, 1], [100, 1_000_000]]),
     "no partitions": topic(logs=[]),
     "an internal log": topic(logs=[[0, 1]]),
     "another topic's log": topic(logs=[[LOG, 2]]),

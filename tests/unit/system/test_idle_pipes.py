@@ -130,7 +130,7 @@ def test_idle_pipes_are_limited_and_end_with_the_store(path: Path) -> None:
     with kafkalite.connect(path) as store:
         for interest in interests:
             wait_briefly(store, interest)
-        assert len(pipes(path)) == wakeup.MAX_IDLE_ENTRIES
+        assert len(pipes(path)) == wakeup.MAX_IDLE_ENDPOINTS
         sleepers = [entry.sleeper for entry in engine_of(store).wakeup._idle.values()]
 
     assert pipes(path) == []

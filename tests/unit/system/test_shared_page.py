@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.system import locks, processes
-from kafkalite.system.shared_page import ARMED_MASK, GROUPS, SIZE, Flushed, SharedPage, epoch_slot
+from kafkalite.system.shared_page import ARMED_MASK, GROUPS, SIZE, Flushed, SharedPage, epoch_cell
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_closed_page_returns_zeros(tmp_path: Path) -> None:
     assert page.flushed() == (0, 0, 0)
 
 
-def test_each_lock_has_its_own_holder_slot(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_each_lock_has_its_own_holder_field(pages: tuple[SharedPage, SharedPage]) -> None:
     page, other = pages
     for number in range(len(locks.NAMES)):
         assert other.holder(number) is None
@@ -130,7 +130,7 @@ def test_any_log_has_a_byte(pages: tuple[SharedPage, SharedPage], log_id: int) -
     assert pages[1].disarm(log_id)
 
 
-def test_slot_collisions_cause_only_spurious_wakeups(pages: tuple[SharedPage, SharedPage]) -> None:
+def test_wake_flag_collisions_cause_only_spurious_wakeups(pages: tuple[SharedPage, SharedPage]) -> None:
     pages[0].arm(16)
     assert pages[0].disarm(16 + ARMED_MASK + 1)
 
@@ -161,6 +161,6 @@ def test_group_epochs_are_shared_and_isolated(pages: tuple[SharedPage, SharedPag
 
 
 def test_epochs_of_groups_spread_over_the_page() -> None:
-    places = {epoch_slot(f"group-{number}") for number in range(5000)}
+    places = {epoch_cell(f"group-{number}") for number in range(5000)}
     assert places <= set(range(GROUPS))
     assert len(places) > GROUPS * 0.95

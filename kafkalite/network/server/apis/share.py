@@ -255,7 +255,7 @@ async def _wait(request: ShareRequest, call: Call) -> ShareResponse:
             return ShareResponse(is_ready=is_ready, is_finished=not is_ready)
 
         # With many partitions, any wake-up ends the wait, and a thread checks them.
-        is_small = len(interest.slots) <= MAX_LOOP_PARTITIONS
+        is_small = len(interest.flags) <= MAX_LOOP_PARTITIONS
         with call.stream.cancelable():
             limit = Deadline(min(seconds, deadline.left()))
             await call.broker.wait_for_change(interest, since, has_changed if is_small else lambda: None, limit)

@@ -55,7 +55,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
-from kafkalite.system.shared_page import epoch_slot
+from kafkalite.system.shared_page import epoch_cell
 
 
 class Migration:
@@ -176,7 +176,7 @@ class Migration:
             client.take(partitions, client.assigned_epoch)
             client.membership.needs_refresh = True
             heartbeat_service(self._engine).add(client.membership)
-        self._engine.wakeup.notify_groups([epoch_slot(group_id)])
+        self._engine.wakeup.notify_groups([epoch_cell(group_id)])
 
     def _record_upgrade(self, group: ClassicGroup, members: Sequence[ClassicGroupMember]) -> dict[str, Partitions]:
         """Replace the classic group's record with those of its members. Return their partitions."""
@@ -190,7 +190,7 @@ class Migration:
             loaded = load(snapshot, group.group_id, files)
             owned = _add_members(loaded, group, members)
             if owned:
-                stepped = step(loaded, [events.Tick()], files, page, epoch_slot(group.group_id))
+                stepped = step(loaded, [events.Tick()], files, page, epoch_cell(group.group_id))
             deletion = GroupMetadata.key_of(group_id=group.group_id), None
             return [Append(OFFSETS_LOG, internal_logs.batch_of([*stepped.records, deletion]))]
 

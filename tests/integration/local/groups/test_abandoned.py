@@ -102,7 +102,9 @@ def test_a_store_collected_inside_a_commit_is_closed_after_it(
         until(lambda: not engine.place.path.exists(), "its directory is removed")
 
 
-def test_a_store_that_was_dropped_right_before_the_exit_is_sealed(open_store: OpenStore, tmp_path: Path) -> None:
+def test_a_store_that_was_dropped_right_before_the_exit_is_closed_cleanly(
+    open_store: OpenStore, tmp_path: Path
+) -> None:
     code = """
 import kafkalite, sys
 def main():

@@ -115,7 +115,7 @@ def test_a_mount_with_its_own_inode_numbers(tmp_path: Path, first: str, second: 
 
 @in_each_order
 @in_mount_namespace
-def test_a_reader_of_a_sealed_store_keeps_others_out_even_offline(tmp_path: Path, first: str, second: str) -> None:
+def test_a_reader_of_a_closed_store_keeps_others_out_even_offline(tmp_path: Path, first: str, second: str) -> None:
     first_path, second_path = paths_through(tmp_path, first, second)
     append(first_path, "tea")
 

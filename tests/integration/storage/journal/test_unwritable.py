@@ -75,7 +75,7 @@ READ = "read [b'v']"
 
 @pytest.fixture(params=["s.klite", "s"])
 def place(open_to_all: Path, request: pytest.FixtureRequest) -> Place:
-    """A sealed store that all users may read."""
+    """A cleanly closed store that all users may read."""
     path = open_to_all / "above" / "parent" / request.param
     path.parent.mkdir(parents=True)
     with kafkalite.connect(path) as store:
@@ -114,7 +114,7 @@ def test_a_store_in_use_is_followed_after_the_suggested_command(place: Place) ->
 
 
 @pytest.mark.parametrize("part", ["file", "segment", "directory", "parent"])
-def test_an_unreadable_part_of_a_sealed_store_is_named(place: Place, part: str) -> None:
+def test_an_unreadable_part_of_a_closed_store_is_named(place: Place, part: str) -> None:
     path = PARTS[part](place)
     path.chmod(0o700 if path.is_dir() else 0o600)
     refusal = said(place)
@@ -174,7 +174,7 @@ def test_a_store_that_needs_recovery_or_has_no_index_is_read(place: Place) -> No
 
 @pytest.mark.parametrize("what", ["follow", "again"])
 @pytest.mark.parametrize("change", ["append", "append and close", "replace"])
-def test_a_reader_of_a_sealed_store_is_never_stale(place: Place, what: str, change: str) -> None:
+def test_a_reader_of_a_closed_store_is_never_stale(place: Place, what: str, change: str) -> None:
     with nobody(place, what) as child, contextlib.ExitStack() as stack:
         child.wait_for(READ)
         if change == "replace":

@@ -21,7 +21,7 @@ def shop(tmp_path: Path) -> Path:
 def journal_file(path: Path, number: int) -> tuple[Path, int]:
     """The file that a segment lies in, and where it begins."""
     with open_journal(str(path)) as opened:
-        (start,) = [extent.start for extent in opened.journal.segments.extents() if extent.number == number]
+        (start,) = [region.start for region in opened.journal.segments.regions() if region.number == number]
     return (path, start) if path.is_file() else (path / f"{number:020d}.segment", start)
 
 

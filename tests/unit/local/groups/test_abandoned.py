@@ -10,7 +10,7 @@ from kafkalite import Topic
 from tests.kit.manual_clock import ManualClock, until
 from tests.unit.local.groups.kit import _no_chance_collection, filled, topic
 
-__all__ = ["topic", "_no_chance_collection"]  # fixtures
+__all__ = ["_no_chance_collection", "topic"]  # fixtures
 
 pytestmark = pytest.mark.store("directory")
 

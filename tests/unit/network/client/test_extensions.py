@@ -70,7 +70,7 @@ from tests.unit.network.client.kit import (
     writer_of,
 )
 
-__all__ = ["connection", "writer", "topic"]  # fixtures
+__all__ = ["connection", "topic", "writer"]  # fixtures
 
 pytest.importorskip("crc32c", reason="the server needs the wire extra")
 

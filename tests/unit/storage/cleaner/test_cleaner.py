@@ -42,9 +42,9 @@ from tests.unit.storage.kit import (
     abandon,
     append,
     copied,
-    extents_of,
     flip,
     frames_of,
+    regions_of,
     values,
 )
 
@@ -195,7 +195,7 @@ def test_deleted_topic_and_old_internal_records_pin_no_segment(path: Path, open_
 
     assert used(path) < 3 * SEGMENT_BYTES
     if path.is_dir():
-        assert len(extents_of(path)) <= 3
+        assert len(regions_of(path)) <= 3
 
     # Rebuild the index from the segments that are left.
     abandon(store)
@@ -296,7 +296,7 @@ def test_a_smaller_segment_is_prepared_if_a_quota_refuses_a_larger_one(
     store = open_store(path)
     monkeypatch.setattr(disk, "fill_with_zeros", full_above(SEGMENT_BYTES))
     fill(store.topic("t"), 12)
-    assert {extent.size for extent in extents_of(path)} == {SEGMENT_BYTES}
+    assert {region.size for region in regions_of(path)} == {SEGMENT_BYTES}
 
 
 def full_above(most: int) -> Callable[[int, int, int], None]:
@@ -584,7 +584,7 @@ def test_emptied_log_keeps_its_end_offset_when_only_its_oldest_batches_remain(op
     again = open_store(path)
     assert again.topic("t").end_offsets() == {0: 4}
     assert engine_of(again).commit(append(b"4", base_sequence=4, **fields)).offsets == [4]
-    assert any(extent.header and extent.header.link for extent in extents_of(path)), "some segment was freed"
+    assert any(region.header and region.header.link for region in regions_of(path)), "some segment was freed"
 
 
 def test_log_end_offset_is_stable_while_rows_are_deleted(

@@ -33,7 +33,7 @@ def filled(path: Path, *, rolls: int = 2, **settings: Any) -> kafkalite.Store:
 
 def era_of(store: kafkalite.Store) -> int:
     """Return the era of the next write, which shows whether the index was rebuilt."""
-    engine_of(store).unseal()
+    engine_of(store).prepare_to_write()
     return engine_of(store).index.positions().era
 
 
@@ -43,7 +43,7 @@ def entries(path: Path) -> set[str]:
 
 def verify_store(target: Path, expected: list[bytes | None], era: int = 0) -> None:
     """The backup opens without being rebuilt, and is sound; then it can be written, and is sound still."""
-    assert kit.state_of(target).state is superblock.SuperblockState.SEALED
+    assert kit.state_of(target).state is superblock.SuperblockState.CLOSED_CLEANLY
     with kafkalite.connect(target, create=False, read_only=True) as made:
         assert era_of(made) == era
         assert made.check().ok

@@ -41,7 +41,7 @@ def test_backup_converts_between_all_layouts(path: Path, target: Path) -> None:
     with filled(path, rolls=4) as store:
         made = store.backup(target)
         assert made.path == target
-        assert made.segments == len(kit.extents_of(target)) > 2
+        assert made.segments == len(kit.regions_of(target)) > 2
         expected = kit.values(store)
         assert store.check().ok
     verify_store(target, expected)
@@ -70,23 +70,23 @@ def test_backup_of_an_empty_store(path: Path, tmp_path: Path) -> None:
 def test_backup_equals_the_journal_up_to_its_tail_then_zeros(path: Path, tmp_path: Path) -> None:
     with filled(path, rolls=3) as store:
         tail = engine_of(store).index.positions().tail
-        store.topic("t").append(b"later", partition=0)  # comes after the tail that a later seal would name
+        store.topic("t").append(b"later", partition=0)  # comes after the tail that a later clean end would name
         store.backup(tmp_path / "copy")
         tail_now = engine_of(store).index.positions().tail
         assert store.check().ok
     assert tail_now > tail
-    numbers = [extent.number for extent in kit.extents_of(path)]
-    assert [extent.number for extent in kit.extents_of(tmp_path / "copy")] == numbers
-    for extent in kit.extents_of(path):
-        end = segment.byte_of(tail_now) if extent.number == segment.number_of(tail_now) else extent.size
+    numbers = [region.number for region in kit.regions_of(path)]
+    assert [region.number for region in kit.regions_of(tmp_path / "copy")] == numbers
+    for region in kit.regions_of(path):
+        end = segment.byte_of(tail_now) if region.number == segment.number_of(tail_now) else region.size
         here, there = (
-            file.read_bytes()[start : start + extent.size]
+            file.read_bytes()[start : start + region.size]
             for file, start in (
-                kit.where(path, segment.position_of(extent.number, 0)),
-                kit.where(tmp_path / "copy", segment.position_of(extent.number, 0)),
+                kit.where(path, segment.position_of(region.number, 0)),
+                kit.where(tmp_path / "copy", segment.position_of(region.number, 0)),
             )
         )
-        assert there == here[:end] + bytes(extent.size - end)
+        assert there == here[:end] + bytes(region.size - end)
 
 
 @target_layout
@@ -153,7 +153,7 @@ def test_backup_includes_unflushed_data_of_several_segments(path: Path, target: 
 
 @pytest.mark.parametrize("which", [0, -1])
 def test_damaged_unflushed_data_fails_the_backup(path: Path, tmp_path: Path, which: int) -> None:
-    """After a failed flush the page cache may give other bytes: a backup must not seal them."""
+    """After a failed flush the page cache may give other bytes: a backup must not accept them."""
     store = filled(path, rolls=3, durability="none")
     durable = engine_of(store).index.positions().durable
     victims = [stored for stored in kit.frames_of(path) if stored.position >= durable and stored.length]

@@ -71,7 +71,7 @@ def test_a_stale_index_in_a_restored_directory_is_noticed_and_newer_segments_do_
 
 
 def test_index_with_another_tail_is_detected_despite_its_inode(tmp_path: Path) -> None:
-    """An inode number is given out again: the seal's position and chain decide."""
+    """An inode number is given out again: the clean end's position and chain decide."""
     path = tmp_path / "s.klite"
     target = tmp_path / "copy.klite"
     expected = went_on(path, target)
@@ -114,11 +114,11 @@ def test_either_superblock_of_a_backup_may_be_lost(tmp_path: Path) -> None:
         store.backup(tmp_path / "copy.klite")
         expected = kit.values(store)
         assert store.check().ok
-    for slot in (0, 1):
-        damaged = kit.copied(tmp_path / "copy.klite", tmp_path, f"slot {slot}")
+    for half in (0, 1):
+        damaged = kit.copied(tmp_path / "copy.klite", tmp_path, f"half {half}")
         with damaged.open("r+b") as stream:
-            stream.seek(slot * superblock.SLOT_SIZE)
-            stream.write(bytes(superblock.SLOT_SIZE))
+            stream.seek(half * superblock.HALF_SIZE)
+            stream.write(bytes(superblock.HALF_SIZE))
         restored(damaged, expected)
 
 

@@ -254,7 +254,7 @@ def test_opening_keeps_the_index_length_and_trust(path: Path) -> None:
     for _ in range(3):
         with kafkalite.connect(path) as store:
             assert map_size(store) == length
-            engine_of(store).unseal()
+            engine_of(store).prepare_to_write()
             assert engine_of(store).positions().era == era, "a rebuild begins a new era"
         assert disk.path_size(place.index) == length
 

@@ -84,15 +84,15 @@ def test_a_change_of_owner_causes_no_rebuild(path: Path, rebuilds: list[Path]) -
 
 
 @pytest.mark.usefixtures("index_path")
-def test_the_time_of_the_index_is_on_disk_before_the_seal(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_time_of_the_index_is_on_disk_before_the_clean_end(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a power failure after a clean close would cause a rebuild from the whole journal."""
-    was_sealed = []
-    monkeypatch.setattr(disk, "flush_with_times", lambda _: was_sealed.append(state_of(path).is_sealed))
+    had_clean_end = []
+    monkeypatch.setattr(disk, "flush_with_times", lambda _: had_clean_end.append(state_of(path).has_clean_end))
 
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"v", key=KEYS[0])
 
-    assert was_sealed == [False]
+    assert had_clean_end == [False]
 
 
 @pytest.mark.parametrize("call", ["backup", "check", "checkpoint"])

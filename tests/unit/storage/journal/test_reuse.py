@@ -17,7 +17,7 @@ from kafkalite.storage.journal.segment import FIRST_SIZE, UNIT
 from kafkalite.system import disk
 from tests.kit import independent_reader
 from tests.kit.imitation import FORGED, imitation
-from tests.unit.storage.kit import abandon, copied, extents_of, flip, frames_of, values
+from tests.unit.storage.kit import abandon, copied, flip, frames_of, regions_of, values
 
 Open = Callable[..., kafkalite.Store]
 VALUE_BYTES = 60_000
@@ -48,7 +48,7 @@ def test_a_store_its_backup_and_its_rebuild_stay_short_beside_a_permanent_topic(
     if not has_holes:
         monkeypatch.setattr(disk, "punch_hole", lambda *_: False)
     store = churned(open_store, path)
-    assert extents_of(path)[-1].number > 8
+    assert regions_of(path)[-1].number > 8
     backup = tmp_path / f"backup{path.suffix}"
     rebuilt = copied(path, tmp_path, "rebuilt")
     store.backup(backup)
@@ -70,11 +70,11 @@ def test_no_imitation_and_no_old_record_appears_whichever_header_is_damaged(open
     with path.open("rb") as file:
         ranges = list(segment.walk(file.fileno(), None))
     assert sum(data.startswith(segment.MAGIC, at) for at in range(0, len(data), UNIT)) > len(ranges), "none is aligned"
-    assert segment.FREE in {extent.number for extent in ranges}
-    for damaged_extent in ranges:
-        damaged = tmp_path / f"{damaged_extent.start}.klite"
-        damaged.write_bytes(data[: damaged_extent.start + 30] + b"\xff" + data[damaged_extent.start + 31 :])
-        if damaged_extent.header:
+    assert segment.FREE in {region.number for region in ranges}
+    for damaged_region in ranges:
+        damaged = tmp_path / f"{damaged_region.start}.klite"
+        damaged.write_bytes(data[: damaged_region.start + 30] + b"\xff" + data[damaged_region.start + 31 :])
+        if damaged_region.header:
             with pytest.raises(CorruptRecordError):
                 kafkalite.connect(damaged)
             kafkalite.repair(damaged)
@@ -88,7 +88,7 @@ def test_a_damaged_link_is_reported_and_repaired(open_store: Open, path: Path, t
     store = churned(open_store, path)
     expected = values(store)
     damaged = copied(path, tmp_path, "damaged")
-    (linked,) = (candidate for candidate in extents_of(damaged) if candidate.header and candidate.header.link)
+    (linked,) = (candidate for candidate in regions_of(damaged) if candidate.header and candidate.header.link)
     flip(damaged, segment.position_of(linked.number, segment.LINK_AT + 3))
     with pytest.raises(CorruptRecordError):
         kafkalite.connect(damaged)
@@ -136,7 +136,7 @@ def test_a_reader_with_an_old_map_never_gets_a_value_that_imitates_its_frame(
     maps = {}
     engine.journal.frame(old.position, old.length)
     maps.update(engine.journal._maps)
-    start = extents_of(path)[0].start
+    start = regions_of(path)[0].start
 
     # Append until a new segment reuses the first one's range of the file.
     store.delete_topic("gone")

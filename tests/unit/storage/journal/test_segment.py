@@ -102,10 +102,10 @@ def test_segments_are_prepared_begun_and_found(segments: Segments, zeros: bool) 
     for number, size in ((1, FIRST_SIZE), (2, 2 * FIRST_SIZE), (3, FIRST_SIZE)):
         segments.prepare(number, size, zeros=zeros)
         begin(segments, number, size)
-    extents = segments.extents()
-    assert [extent.number for extent in extents] == [1, 2, 3]
-    assert [extent.size for extent in extents] == [FIRST_SIZE, 2 * FIRST_SIZE, FIRST_SIZE]
-    assert all(extent.header for extent in extents)
+    regions = segments.regions()
+    assert [region.number for region in regions] == [1, 2, 3]
+    assert [region.size for region in regions] == [FIRST_SIZE, 2 * FIRST_SIZE, FIRST_SIZE]
+    assert all(region.header for region in regions)
 
 
 def test_a_file_never_ends_within_a_segment_that_is_being_prepared(
@@ -124,7 +124,7 @@ def test_a_file_never_ends_within_a_segment_that_is_being_prepared(
 
 def test_prepared_segment_is_zeroed_and_has_no_header(segments: Segments) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
-    assert [extent for extent in segments.extents() if extent.header] == []
+    assert [region for region in segments.regions() if region.header] == []
     fd, start, _held = segments.open(1, write=False)
     data = disk.read(fd, FIRST_SIZE, start)
     assert data[:8] == (segment.VACANT if segments.is_single_file else bytes(8))
@@ -140,7 +140,7 @@ def test_unfinished_preparation_is_overwritten(segments: Segments, monkeypatch: 
     monkeypatch.setattr(disk, "on_fault_point", None)
     segments.prepare(2, 2 * FIRST_SIZE, zeros=True)
     begin(segments, 2, 2 * FIRST_SIZE)
-    assert [extent.size for extent in segments.extents()] == [FIRST_SIZE, 2 * FIRST_SIZE]
+    assert [region.size for region in segments.regions()] == [FIRST_SIZE, 2 * FIRST_SIZE]
 
 
 def _raise_at_flush(step: str) -> None:
@@ -155,7 +155,7 @@ def test_a_file_shorter_than_its_header_says_is_damage(segments: Segments, path:
     with file.open("r+b") as stream:
         stream.truncate(file.stat().st_size - 1)
     with pytest.raises(CorruptRecordError, match="segment 1"):
-        segments.extents()
+        segments.regions()
 
 
 def test_a_segment_under_another_number_is_damage(tmp_path: Path) -> None:
@@ -164,13 +164,13 @@ def test_a_segment_under_another_number_is_damage(tmp_path: Path) -> None:
     begin(segments, 1)
     segments.path(1).rename(segments.path(2))
     with pytest.raises(CorruptRecordError, match="says it is segment 1"):
-        segments.extents()
+        segments.regions()
 
 
 def test_other_files_in_the_directory_are_no_segments(tmp_path: Path) -> None:
     for name in ("1.segment", f"{1:020d}.segment.bak", "notes.txt"):
         (tmp_path / name).write_bytes(EXAMPLE.encode())
-    assert segment.DirectorySegments(tmp_path / "superblock", EXAMPLE.store_id).extents() == []
+    assert segment.DirectorySegments(tmp_path / "superblock", EXAMPLE.store_id).regions() == []
 
 
 def test_a_removed_segment_is_gone_from_a_directory(tmp_path: Path) -> None:
@@ -178,7 +178,7 @@ def test_a_removed_segment_is_gone_from_a_directory(tmp_path: Path) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=False)
     segments.remove([1])
     segments.remove([1])
-    assert segments.extents() == []
+    assert segments.regions() == []
 
 
 def test_a_damaged_header_hides_its_own_segment_only(tmp_path: Path) -> None:
@@ -191,7 +191,7 @@ def test_a_damaged_header_hides_its_own_segment_only(tmp_path: Path) -> None:
     with file.open("r+b") as stream:
         stream.seek(superblock.SIZE + FIRST_SIZE + 20)
         stream.write(b"\xff")
-    assert [(extent.number, extent.header is None) for extent in segments.extents()] == [
+    assert [(region.number, region.header is None) for region in segments.regions()] == [
         (segment.UNKNOWN, True), (1, False), (3, False),
     ]  # fmt: skip
 
@@ -200,7 +200,7 @@ def test_header_of_another_store_is_rejected(segments: Segments) -> None:
     segments.prepare(1, FIRST_SIZE, zeros=True)
     fd, start, _held = segments.open(1, write=True)
     native.pwritev(fd, [EXAMPLE._replace(number=1, store_id=bytes(16)).encode()], start)
-    assert [extent.header for extent in segments.extents()] == [None]
+    assert [region.header for region in segments.regions()] == [None]
 
 
 def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
@@ -219,7 +219,7 @@ def test_a_single_file_that_grows_while_it_is_walked_is_not_damaged(
         return read(fd, size, at)
 
     monkeypatch.setattr(disk, "read", read_late)
-    assert [(extent.number, extent.size) for extent in ours.extents()] == [(1, FIRST_SIZE)]
+    assert [(region.number, region.size) for region in ours.regions()] == [(1, FIRST_SIZE)]
 
 
 def test_an_older_walk_of_another_thread_hides_no_segment(tmp_path: Path) -> None:
@@ -261,7 +261,7 @@ def test_freed_ranges_are_zeroed_joined_split_and_reused(
         fd, start, _held = segments.open(number, write=False)
         assert disk.is_zeros(fd, start + HEADER_SIZE, start + size)
         begin(segments, number, size)
-    assert [extent.number for extent in sorted(segments.extents(), key=lambda extent: extent.start)] == [1, 6, 7, 5]
+    assert [region.number for region in sorted(segments.regions(), key=lambda region: region.start)] == [1, 6, 7, 5]
     assert file.stat().st_size == length
 
 

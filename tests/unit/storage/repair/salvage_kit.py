@@ -50,7 +50,9 @@ def rows_of(path: Path) -> Rows:
     block = state_of(path)
     journal = journal_of(path)
     end = (
-        recovery.JournalEnd(block.tail, block.tail_chain) if block.state is superblock.SuperblockState.SEALED else None
+        recovery.JournalEnd(block.tail, block.tail_chain)
+        if block.state is superblock.SuperblockState.CLOSED_CLEANLY
+        else None
     )
     rows: Rows = {}
     try:

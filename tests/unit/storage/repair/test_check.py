@@ -272,7 +272,7 @@ def test_a_store_without_its_superblock_is_explained(path: Path) -> None:
 # What else it looks at
 
 
-def test_a_damaged_slot_of_the_superblock_is_found(path: Path) -> None:
+def test_a_damaged_half_of_the_superblock_is_found(path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append(b"1")
         file = resolve(path).file
@@ -280,7 +280,7 @@ def test_a_damaged_slot_of_the_superblock_is_found(path: Path) -> None:
         data[200] ^= 1
         with file.open("r+b") as stream:
             stream.write(data[:4096])
-        assert re.search(r"slot 0 .*superblock.*damaged", str(kafkalite.check(path)))
+        assert re.search(r"half 0 .*superblock.*damaged", str(kafkalite.check(path)))
     assert kafkalite.check(path).ok
 
 

@@ -1,4 +1,4 @@
-"""A repair recovers the logs whose topic was lost to damage, but not those that the intact catalog has retired."""
+"""A repair recovers the logs whose topic was lost to damage, but not those that the intact catalog has deleted."""
 
 from pathlib import Path
 
@@ -12,8 +12,8 @@ from tests.unit.storage.repair.repair_kit import BODY, reported
 VALUE = bytes(50_000)
 
 
-def shop_with_retired_log(path: Path, change: str) -> None:
-    """Retire the log of "customers". The cleaner frees the segment with its definition, but not that of its record."""
+def shop_with_deleted_log(path: Path, change: str) -> None:
+    """Delete the log of "customers". The cleaner frees the segment with its definition, but not that of its record."""
     with kafkalite.connect(path, segment_bytes=1 << 19, durability="none") as store:
         customers, orders, clicks = map(store.topic, ("customers", "orders", "clicks"))
         for _ in range(20):
@@ -37,8 +37,8 @@ def shop_with_retired_log(path: Path, change: str) -> None:
 
 
 @pytest.mark.parametrize("change", ["deleted", "recreated", "repartitioned"])
-def test_damage_of_unknown_extent_brings_back_no_retired_log(path: Path, change: str) -> None:
-    shop_with_retired_log(path, change)
+def test_damage_of_unknown_extent_brings_back_no_deleted_log(path: Path, change: str) -> None:
+    shop_with_deleted_log(path, change)
     patch(path, frames_of(path, LOG + 1)[-1].position, bytes(BODY))
 
     report = reported(path)
@@ -48,7 +48,7 @@ def test_damage_of_unknown_extent_brings_back_no_retired_log(path: Path, change:
 
 
 def test_only_the_topic_whose_definition_is_damaged_is_recovered(path: Path) -> None:
-    shop_with_retired_log(path, "deleted")
+    shop_with_deleted_log(path, "deleted")
     with kafkalite.connect(path) as store:
         store.topic("customers").append(b"a new address")
         store.topic("later")

@@ -37,10 +37,10 @@ from tests.unit.storage.kit import (
     copied,
     flip,
     frames_of,
+    marked_open,
     patch,
     reboot,
     state_of,
-    unsealed,
     values,
     where,
 )
@@ -101,7 +101,7 @@ def test_index_that_crashes_its_reader_is_rebuilt(path: Path, monkeypatch: pytes
 
 def test_index_with_a_wrong_row_is_rebuilt(path: Path) -> None:
     shop(path)
-    store = unsealed(path)
+    store = marked_open(path)
     with engine_of(store).index.begin(write=True) as transaction:
         transaction.put(index.topic_key("ghost"), b"\x80")
     abandon(store)  # the machine runs on: the index is trusted
@@ -340,9 +340,9 @@ def test_a_missing_superblock_file(tmp_path: Path) -> None:
     assert read(path) == before
 
 
-def test_damaged_superblock_slot_is_rewritten(path: Path) -> None:
+def test_damaged_superblock_half_is_rewritten(path: Path) -> None:
     shop(path)
-    flip_file(resolve(path).file, 4096 * ((state_of(path).generation + 1) % 2) + 100)
+    flip_file(resolve(path).file, 4096 * ((state_of(path).write_number + 1) % 2) + 100)
     report = reported(path)
     assert report.outcome == "index"
     assert "superblock is damaged" in report.problems[-1]
@@ -425,7 +425,7 @@ def test_frames_truncated_by_an_earlier_recovery_do_not_return(path: Path, monke
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([b"new 1", b"new 2"])
         store.topic("t").append(b"new 3")
-    header = max(extent.number for extent in repair_module.Salvage(resolve(path)).segments.values() if extent.header)
+    header = max(region.number for region in repair_module.Salvage(resolve(path)).segments.values() if region.header)
     flip(path, segment.position_of(header, 70))  # and now nothing says where that was
     report = reported(path)
     assert read(path) == [b"old 0", b"new 1", b"new 2", b"new 3"]

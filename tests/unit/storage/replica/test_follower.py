@@ -227,7 +227,7 @@ def test_failed_truncation_is_finished_by_the_next_one(copies: list[Store], monk
             own.cut(own.published.position)
     own.cut(own.published.position)
     assert FollowerJournal(engine_of(first)).end == own.end
-    last = engine_of(first).journal.segments.extents()[-1]
+    last = engine_of(first).journal.segments.regions()[-1]
     assert last.number == segment.number_of(own.end.position)
     Leader(engine_of(second), 2, own)
     assert contents(first) == contents(second)

@@ -1,4 +1,4 @@
-"""Reading leaves a sealed store as it is, and the first write unseals it safely."""
+"""Reading leaves a cleanly closed store as it is, and the first write marks it as open safely."""
 
 import contextlib
 import errno
@@ -16,7 +16,7 @@ from kafkalite.storage.copy import backup
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.journal.superblock import SLOT_SIZE, Superblock, SuperblockState
+from kafkalite.storage.journal.superblock import HALF_SIZE, Superblock, SuperblockState
 from kafkalite.system import clock
 from tests.kit import faults, power, procs
 from tests.unit.storage.kit import abandon, copied, reboot, state_of, values
@@ -53,7 +53,7 @@ def has_index(request: pytest.FixtureRequest) -> bool:
     return bool(request.param)
 
 
-def sealed_store(path: Path, has_index: bool) -> Path:
+def closed_store(path: Path, has_index: bool) -> Path:
     filled(path)
     if not has_index:
         resolve(path).index.unlink()
@@ -66,10 +66,10 @@ def journal_files(path: Path) -> dict[str, tuple[int, bytes]]:
     return {file.name: (file.stat().st_mtime_ns, file.read_bytes()) for file in files}
 
 
-def slot_states(path: Path) -> list[SuperblockState]:
+def half_states(path: Path) -> list[SuperblockState]:
     data = resolve(path).file.read_bytes()
-    slots = [superblock.decode(data[start : start + SLOT_SIZE]) for start in (0, SLOT_SIZE)]
-    return [slot.state for slot in slots if slot]
+    halves = [superblock.decode(data[start : start + HALF_SIZE]) for start in (0, HALF_SIZE)]
+    return [half.state for half in halves if half]
 
 
 # Reading
@@ -77,7 +77,7 @@ def slot_states(path: Path) -> list[SuperblockState]:
 
 @pytest.mark.parametrize("read_only", [True, False])
 def test_reading_changes_nothing(path: Path, has_index: bool, read_only: bool) -> None:
-    before = journal_files(sealed_store(path, has_index))
+    before = journal_files(closed_store(path, has_index))
 
     with kafkalite.connect(path, read_only=read_only) as store:
         assert [record.value for record in store.topic("t", partitions=2).read()] == NAMES
@@ -93,7 +93,7 @@ def test_commands_that_read_change_nothing(path: Path, command: list[str]) -> No
     name, *arguments = command
     if name == "sql":
         pytest.importorskip("duckdb")
-    before = journal_files(sealed_store(path, has_index=False))
+    before = journal_files(closed_store(path, has_index=False))
 
     with procs.python(RUN_COMMAND, name, path, *arguments) as child:
         child.succeed()
@@ -118,7 +118,7 @@ def test_a_read_only_store_neither_cleans_nor_delivers(path: Path, monkeypatch: 
 
 
 def test_overlapping_and_killed_readers_change_nothing(path: Path, has_index: bool) -> None:
-    before = journal_files(sealed_store(path, has_index))
+    before = journal_files(closed_store(path, has_index))
 
     store = kafkalite.connect(path, read_only=True)
     with procs.python(READ_AND_DIE, path) as child:
@@ -139,10 +139,10 @@ def test_a_copy_is_indexed_once_and_its_first_write_begins_an_era(path: Path, re
 
     assert rebuilds == [copy]
     assert state_of(copy).era == 1
-    assert not resolve(copy).index_seal.exists()
+    assert not resolve(copy).index_superblock.exists()
 
 
-def test_the_backup_of_a_sealed_store_needs_no_rebuild(path: Path, rebuilds: list[Path]) -> None:
+def test_the_backup_of_a_closed_store_needs_no_rebuild(path: Path, rebuilds: list[Path]) -> None:
     before = journal_files(filled(path))
 
     with kafkalite.connect(path, read_only=True) as store:
@@ -156,20 +156,22 @@ def test_the_backup_of_a_sealed_store_needs_no_rebuild(path: Path, rebuilds: lis
 # The first write
 
 
-def test_a_write_to_the_index_alone_unseals(path: Path) -> None:
+def test_a_write_to_the_index_alone_marks_it_open(path: Path) -> None:
     with kafkalite.connect(filled(path)) as store:
-        assert engine_of(store).write_index(lambda _: slot_states(path)) == BOTH_OPEN
+        assert engine_of(store).write_index(lambda _: half_states(path)) == BOTH_OPEN
 
 
-def test_a_writer_that_joins_a_reader_unseals(path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    reader = kafkalite.connect(sealed_store(path, has_index), read_only=True)
+def test_a_writer_that_joins_a_reader_marks_it_open(
+    path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader = kafkalite.connect(closed_store(path, has_index), read_only=True)
     records = reader.topic("t").read(0, until=None, timeout=60)
     assert [next(records).value for _ in NAMES] == NAMES
 
     with procs.python(APPEND_AND_DIE, path) as child:
         child.succeed()
 
-    assert slot_states(path) == BOTH_OPEN
+    assert half_states(path) == BOTH_OPEN
     assert next(records).value == b"new"
     assert reader.admin.stats().era == (0 if has_index else 1)
     assert reader.check().ok
@@ -181,11 +183,11 @@ def test_a_writer_that_joins_a_reader_unseals(path: Path, has_index: bool, monke
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-def test_a_forked_child_of_a_reader_unseals(path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    with procs.python(APPEND_IN_CHILD_AND_DIE, sealed_store(path, has_index)) as parent:
+def test_a_forked_child_of_a_reader_marks_it_open(path: Path, has_index: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    with procs.python(APPEND_IN_CHILD_AND_DIE, closed_store(path, has_index)) as parent:
         parent.succeed()
 
-    assert slot_states(path) == BOTH_OPEN
+    assert half_states(path) == BOTH_OPEN
     reboot(monkeypatch)
     holds(path, [*NAMES, b"new"])
 
@@ -207,18 +209,18 @@ def test_a_copied_replica_gets_its_own_id_when_it_is_opened_for_writing(path: Pa
 def test_a_backup_is_complete_if_an_era_begins_after_its_snapshot(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     superblock_of = backup.superblock_of
 
-    def unseal_first(engine: Engine) -> Superblock:
-        engine.unseal()
+    def mark_open_first(engine: Engine) -> Superblock:
+        engine.prepare_to_write()
         return superblock_of(engine)
 
-    monkeypatch.setattr(backup, "superblock_of", unseal_first)
-    with kafkalite.connect(sealed_store(path, has_index=False)) as store:
+    monkeypatch.setattr(backup, "superblock_of", mark_open_first)
+    with kafkalite.connect(closed_store(path, has_index=False)) as store:
         store.backup(path.with_stem("backup"))
 
     holds(copied(path.with_stem("backup"), path.parent, "restored"))
 
 
-def test_a_store_that_was_overwritten_under_a_reader_is_not_unsealed(path: Path) -> None:
+def test_a_store_that_was_overwritten_under_a_reader_is_not_marked_open(path: Path) -> None:
     newer = copied(filled(path), path.parent, "newer")
     holds(newer)
 
@@ -233,7 +235,7 @@ def test_a_store_that_was_overwritten_under_a_reader_is_not_unsealed(path: Path)
 @pytest.mark.parametrize(
     "kind", [faults.crash(), faults.torn(), faults.failing(errno.EIO, lasting=False)], ids=lambda kind: kind.name
 )
-def test_the_next_writer_finishes_an_interrupted_unsealing(
+def test_the_next_writer_finishes_an_interrupted_first_write(
     path: Path,
     has_index: bool,
     kind: faults.Kind,
@@ -241,17 +243,17 @@ def test_the_next_writer_finishes_an_interrupted_unsealing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for number in itertools.count(1):
-        location = sealed_store(path.with_stem(f"store{number}"), has_index)
+        location = closed_store(path.with_stem(f"store{number}"), has_index)
         store = kafkalite.connect(location)
         with faults.Injector(kind, number) as fault, contextlib.suppress(faults.Crash, KafkaliteError):
-            engine_of(store).unseal()
+            engine_of(store).prepare_to_write()
         if ending:
             ending(store)
             store = kafkalite.connect(location)
 
         store.topic("t").append(b"new", partition=0)
 
-        assert slot_states(location) == BOTH_OPEN
+        assert half_states(location) == BOTH_OPEN
         assert store.admin.stats().era == state_of(location).era
         assert (store.admin.stats().era == 0) is has_index
         assert store.check().ok
@@ -269,8 +271,8 @@ def test_a_power_cut_around_the_first_write_loses_nothing(path: Path, has_index:
     location = root / path.name
     index_file = resolve(location).index
     with power.Machine(root, index=index_file) as machine:
-        sealed_store(location, has_index)
-        sealed_at = len(machine.changes)
+        closed_store(location, has_index)
+        closed_at = len(machine.changes)
         with kafkalite.connect(location) as store:
             store.topic("t").append(b"new", partition=0)
             acknowledged_at = len(machine.changes)
@@ -278,7 +280,7 @@ def test_a_power_cut_around_the_first_write_loses_nothing(path: Path, has_index:
     simulated_disk = power.Disk()
     for count, (change, index_bytes) in enumerate(zip(machine.changes, machine.indexes, strict=True), 1):
         simulated_disk.apply(change)
-        if count < sealed_at:
+        if count < closed_at:
             continue
 
         for outcome in (power.LOST, power.KEPT, power.WITHOUT_NAMES, power.WITHOUT_BYTES, power.torn(seed + count)):

@@ -5,17 +5,18 @@ store, so that its bytes do not change. But recovery discards whatever follows a
 after a power failure. So the first process that wants to write marks the store as open, under WRITE:
 
 1. If the index was rebuilt, as for a copy of the store, it creates the first segment of a new era. That segment does
-   not count yet, because it follows the seal.
-2. It durably writes "open" to both slots of the superblock. With only one, damage to that slot would revive the seal.
+   not count yet, because it follows the clean end.
+2. It durably writes "open" to both halves of the superblock. With only one, damage to that half would revive the clean
+   end.
 3. It moves the index's tail into the new era, if there is one.
-4. It clears `SharedPage.is_sealed`.
+4. It clears `SharedPage.has_clean_end`.
 
 After a kill or an error, the page still has that flag, so the next writer finishes these steps. If no process is left,
-the next one to open the store overwrites the second slot, and rebuilds an index that lacks step 3.
+the next one to open the store overwrites the second half, and rebuilds an index that lacks step 3.
 
 Every write transaction of the index is preceded by `Index.before_write`, which leads here. The accelerator needs no
 check, because it declines until its process has made a commit in Python. Code that changes the journal without an
-earlier transaction calls `Engine.unseal`.
+earlier transaction calls `Engine.prepare_to_write`.
 """
 
 from collections.abc import Callable
@@ -34,13 +35,13 @@ from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.system import disk
 
 
-def unseal(place: Place, opened: opening.Opened, make_room: Callable[[int], object]) -> None:
-    """Unseal the store, unless a process has done that. The caller holds WRITE, and has no open transaction.
+def prepare_to_write(place: Place, opened: opening.Opened, make_room: Callable[[int], object]) -> None:
+    """Mark the store as open, unless a process has done that. The caller holds WRITE, and has no open transaction.
 
     `make_room` is called with the size of a segment that is about to be created.
     """
     page = opened.page
-    if not page.is_sealed[0]:
+    if not page.has_clean_end[0]:
         return
 
     positions = opened.environment.positions()
@@ -48,11 +49,15 @@ def unseal(place: Place, opened: opening.Opened, make_room: Callable[[int], obje
     with disk.translated(f"cannot write to {place.path}"):
         block = superblock.read(opened.fd, str(place.path))
         mounts.refuse_open_elsewhere(place, opened.fd, block)
-        if block is None or block.store_id != opened.journal.store_id or recovery.sealed_end(block) not in (None, end):
+        if (
+            block is None
+            or block.store_id != opened.journal.store_id
+            or recovery.clean_end_of(block) not in (None, end)
+        ):
             raise StoreGoneError(f"the store {place.path} was overwritten while it was open: open it again")
 
         # If the superblock is already open, an interrupted call has begun the era.
-        if page.is_era_due[0] and block.is_sealed:
+        if page.is_era_due[0] and block.has_clean_end:
             block = _begin_era(opened, block, end, make_room)
 
         # The index is not looked up by its path, because the store may have been moved since it was opened.
@@ -64,7 +69,7 @@ def unseal(place: Place, opened: opening.Opened, make_room: Callable[[int], obje
 
         if page.is_era_due[0]:
             opened.environment.transact(_enter_segment, opened.journal.header(block.era_segment))
-    page.is_sealed[0] = False
+    page.has_clean_end[0] = False
 
 
 def _begin_era(
@@ -72,7 +77,7 @@ def _begin_era(
 ) -> Superblock:
     """Create the next era's first segment, and return the superblock that names it, without writing that.
 
-    This needs no SPARE, because no other thread prepares or removes a segment while the store is sealed.
+    This needs no SPARE, because no other thread prepares or removes a segment while the store is closed cleanly.
     """
     headers = recovery.whole_path(opened.journal, end.position).headers
     make_room(recovery.era_segment_size(headers[-1]))

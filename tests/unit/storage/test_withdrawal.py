@@ -16,7 +16,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreGoneError
 from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.retirement import retire
+from kafkalite.storage.withdrawal import withdraw
 from kafkalite.system import wakeup
 from kafkalite.tasks import Tasks
 from tests.kit.manual_clock import PATIENCE_S, until
@@ -45,7 +45,7 @@ def store(path: Path, request: pytest.FixtureRequest) -> Iterator[Store]:
 
 def set_aside(path: Path) -> Path:
     old = path.rename(path.with_name("old"))
-    retire(old)
+    withdraw(old)
     return old
 
 
@@ -89,7 +89,7 @@ def reads(store: Store) -> dict[str, Callable[[], object]]:
     }
 
 
-@pytest.mark.parametrize("stage", ["retired", "removed", "released"])
+@pytest.mark.parametrize("stage", ["withdrawn", "removed", "released"])
 def test_every_read_raises(store: Store, path: Path, stage: str) -> None:
     calls = reads(store)
     outcomes = dict[str, object]()
@@ -98,7 +98,7 @@ def test_every_read_raises(store: Store, path: Path, stage: str) -> None:
     for call in calls.values():
         call()
     old = set_aside(path)
-    if stage != "retired":
+    if stage != "withdrawn":
         shutil.rmtree(old)
     if stage == "released":
         until(lambda: is_released(store))
@@ -156,7 +156,7 @@ def test_reads_with_asyncio_raise(path: Path, key: Any) -> None:
     asyncio.run(run())
 
 
-def test_a_store_that_became_a_replica_while_it_was_open_is_retired(tmp_path: Path) -> None:
+def test_a_store_that_became_a_replica_while_it_was_open_is_withdrawn(tmp_path: Path) -> None:
     app = Tasks(tmp_path / "jobs")
     result = app.task(abs).enqueue(1)
     assert result.status
@@ -169,9 +169,9 @@ def test_a_store_that_became_a_replica_while_it_was_open_is_retired(tmp_path: Pa
 
 
 @pytest.mark.parametrize("is_moved", [False, True], ids=["host crashed", "kept as damaged"])
-def test_a_retired_directory_can_be_opened_again(store: Store, path: Path, is_moved: bool) -> None:
+def test_a_withdrawn_directory_can_be_opened_again(store: Store, path: Path, is_moved: bool) -> None:
     old = path.rename(path.with_name("data-damaged")) if is_moved else path
-    retire(old)
+    withdraw(old)
     with kafkalite.connect(old, create=False) as again:
         assert len(list(again.topic("prices").read())) == 3
         with pytest.raises(StoreGoneError, match=REPLACED):
@@ -181,7 +181,7 @@ def test_a_retired_directory_can_be_opened_again(store: Store, path: Path, is_mo
 
 
 @pytest.mark.parametrize("fault", ["no page", "no call"])
-def test_a_handle_that_the_counter_misses_is_retired_too(store: Store, path: Path, fault: str) -> None:
+def test_a_handle_that_the_counter_misses_is_withdrawn_too(store: Store, path: Path, fault: str) -> None:
     topic = store.topic("prices")
     if fault == "no page":
         shutil.rmtree(path / "run")
@@ -195,6 +195,6 @@ def test_a_handle_that_the_counter_misses_is_retired_too(store: Store, path: Pat
 
 def test_a_missing_or_closed_directory_is_left_alone(path: Path) -> None:
     before = sorted(path.parent.rglob("*"))
-    retire(path)
-    retire(path.with_name("missing"))
+    withdraw(path)
+    withdraw(path.with_name("missing"))
     assert sorted(path.parent.rglob("*")) == before
