@@ -10,7 +10,7 @@ value removes the fact. Keys and values are msgpack:
                           "added_start": the first offset of added partitions, if a repartition has removed some;
                           "settings" has only those that were set explicitly
     ["group", digest]     [group id, {setting: value, …}]: a group's configuration (`group_config`)
-    ["store"]             {setting: value, …}, all of them
+    ["store"]             {setting: value, …}: all settings that were set explicitly
     ["next_log"]          the first unused log id: ids are never used again
     ["log_start", id]     [log start offset, maximum timestamp before it]: records before it were removed
     ["user", name]        {mechanism: [salt, stored key, server key, iterations], …}: a user's credentials (`users`)
