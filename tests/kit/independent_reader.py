@@ -34,12 +34,10 @@ def parse_superblock(data: bytes) -> dict[str, Any]:
     halves = []
     for half in (data[:4096], data[4096:8192]):
         if half[:8] == b"kafkalit" and struct.pack(">Q", hash64(half[:4088])) == half[4088:]:
-            version, state, write_number, store_id, era, tail, chain = struct.unpack_from(">8xHB5xQ16s56xQQQ", half)
+            version, state, number, store_id, era, tail, chain = struct.unpack_from(">8xHB5xQ16s56xQQQ", half)
             if version != 2:
                 raise Damaged(f"format {version}")
-            halves.append(
-                (write_number, {"id": store_id, "era": era, "clean_end": (tail, chain) if state == 2 else None})
-            )
+            halves.append((number, {"id": store_id, "era": era, "clean_end": (tail, chain) if state == 2 else None}))
 
     if not halves:
         raise Damaged("no half of the superblock is valid")
