@@ -4,7 +4,7 @@ Names are Kafka's with `_` instead of `.`, in Kafka's units; `config={"linger.ms
 settings reference page is generated from `SETTINGS`.
 
 A *scope* is what a setting applies to: "group" is one member of a consumer group, "group_config" is what is stored for
-a whole group, and "cluster" is a `kafka://` connection. A *row* is one `Setting` of the table. *Overrides* are the
+a whole group, and "cluster" is a `kafka://` connection. A *setting* is one `Setting` of the table. *Overrides* are the
 settings that were set explicitly.
 """
 
@@ -205,7 +205,7 @@ def _limits(protocol: str, name: str, minimum: int, maximum: int) -> list[Settin
 
 
 # fmt: off
-_ROWS: Final = (
+_WITH_EFFECT: Final = (
     Setting("store", "durability", str, "commit", ("commit", "interval", "none"),
             "When records reach the disk: before the write is acknowledged (`commit`), within flush_interval_ms "
             "(`interval`), or when the store is closed (`none`)."),
@@ -505,14 +505,16 @@ _WITHOUT_EFFECT: Final = (
 
 
 def _rows_of(scope: Scope) -> Mapping[str, Setting]:
-    return MappingProxyType({row.name: row for row in _ROWS + _WITHOUT_EFFECT if row.scope == scope})
+    return MappingProxyType(
+        {setting.name: setting for setting in _WITH_EFFECT + _WITHOUT_EFFECT if setting.scope == scope}
+    )
 
 
 SETTINGS: Final[Mapping[Scope, Mapping[str, Setting]]] = MappingProxyType(
     {scope: _rows_of(scope) for scope in get_args(Scope)}
 )
 """All settings, by scope and name."""
-TOPIC_EXTENSIONS: Final = frozenset(name for name, row in SETTINGS["topic"].items() if row.is_extension)
+TOPIC_EXTENSIONS: Final = frozenset(name for name, setting in SETTINGS["topic"].items() if setting.is_extension)
 """The topic settings that Kafka does not have."""
 FORMAT_SETTINGS: Final = ("key_format", "value_format")
 
@@ -652,7 +654,7 @@ ConfigMapping = Mapping[str, str | int | float | bool]
 
 def defaults(scope: Scope) -> dict[str, Any]:
     """Return the default value of every setting in the scope."""
-    return {name: row.default for name, row in SETTINGS[scope].items()}
+    return {name: setting.default for name, setting in SETTINGS[scope].items()}
 
 
 def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | None = None) -> dict[str, Any]:
@@ -665,7 +667,7 @@ def given(scope: Scope, settings: Mapping[str, Any], config: ConfigMapping | Non
         name = dotted_name.replace(".", "_")
         if name in values:
             raise ConfigError(f"{dotted_name!r} is given twice, as {name}= and in config=: remove one")
-        values[name] = _find_row(scope, name, dotted_name).check(value)
+        values[name] = _find_setting(scope, name, dotted_name).check(value)
     return values
 
 
@@ -676,10 +678,10 @@ def group_changes(settings: Mapping[str, Any], config: Mapping[str, Any] | None)
 
     changes: dict[str, Any] = {}
     for spelling, value in [*settings.items(), *_config_items(config)]:
-        row = _find_row("group_config", spelling.replace(".", "_"), spelling)
-        if row.name in changes:
+        setting = _find_setting("group_config", spelling.replace(".", "_"), spelling)
+        if setting.name in changes:
             raise ConfigError(f"{spelling!r} is given twice: remove one")
-        changes[row.name] = None if value is None else row.check(value)
+        changes[setting.name] = None if value is None else setting.check(value)
     return changes
 
 
@@ -781,12 +783,12 @@ def describe_topic(overrides: Mapping[str, Any]) -> list[SettingInfo]:
     return [
         SettingInfo(
             name=name.replace("_", "."),
-            value=kafka_text(name, overrides.get(name, row.default)),
-            default=kafka_text(name, row.default),
-            description=row.meaning,
-            choices=row.choices,
+            value=kafka_text(name, overrides.get(name, setting.default)),
+            default=kafka_text(name, setting.default),
+            description=setting.meaning,
+            choices=setting.choices,
         )
-        for name, row in SETTINGS["topic"].items()
+        for name, setting in SETTINGS["topic"].items()
     ]
 
 
@@ -806,7 +808,7 @@ def check_topic(settings: Mapping[str, Any]) -> None:
     effective_settings = defaults("topic") | dict(settings)
     _check_order(effective_settings, "min_compaction_lag_ms", "max_compaction_lag_ms")
     if effective_settings["compression_gzip_level"] == 0:
-        # The row's range of -1 to 9 cannot exclude this one value.
+        # The setting's range of -1 to 9 cannot exclude this one value.
         raise ConfigError("compression_gzip_level=0 is not valid: use 1 to 9, or -1")
 
 
@@ -874,24 +876,24 @@ def _config_items(config: Any) -> list[tuple[str, Any]]:
 
 def _find_keyword_row(scope: Scope, name: str) -> Setting:
     """Return the setting that a keyword argument names. Raises `ConfigError` if it is unknown or has no effect."""
-    row = _find_row(scope, name)
-    if not row.has_effect:
+    setting = _find_setting(scope, name)
+    if not setting.has_effect:
         dotted_name = name.replace("_", ".")
         raise ConfigError(
             f"the {scope} setting {name}= has no effect in kafkalite: omit it, or pass it by its Kafka name, as "
             f"config={{{dotted_name!r}: …}}"
         )
-    return row
+    return setting
 
 
-def _find_row(scope: Scope, name: str, spelling: str | None = None) -> Setting:
+def _find_setting(scope: Scope, name: str, spelling: str | None = None) -> Setting:
     """Return a setting, or raise `ConfigError`. `spelling` is the name as written in `config=`; None for a keyword."""
-    rows = SETTINGS[scope]
-    if name in rows:
-        return rows[name]
+    settings = SETTINGS[scope]
+    if name in settings:
+        return settings[name]
 
     is_keyword = spelling is None
-    valid_names = [row.name for row in rows.values() if row.has_effect or not is_keyword]
+    valid_names = [setting.name for setting in settings.values() if setting.has_effect or not is_keyword]
     candidates = list(valid_names)
     if scope == "topic" and is_keyword:
         # `partitions=` is not a setting, but a misspelling of it arrives here like one.

@@ -15,7 +15,7 @@
 static bool check_topic(Commit *commit, PyObject *topic, bool *has_key_index)
 {
     int64_t catalog_version;
-    if (!get_integer(commit, topic, NAME(TopicState, epoch), &catalog_version)) {
+    if (!get_integer(commit, topic, NAME(TopicState, catalog_version), &catalog_version)) {
         return false;
     }
     if ((uint64_t)catalog_version != load64(commit->positions + POSITIONS_AT_CATALOG)) {

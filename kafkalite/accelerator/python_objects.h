@@ -71,7 +71,7 @@
     X(TopicEncoder, _plan) \
     X(TopicEncoder, state) \
     /* backend/topic_state.py. The names of `settings` are keys of TopicState.settings. */ \
-    X(TopicState, epoch) \
+    X(TopicState, catalog_version) \
     X(TopicState, has_append_rules) \
     X(TopicState, is_compacted) \
     X(TopicState, log_ids) \

@@ -721,17 +721,16 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         if partition is not None and type(partition) is not int:
             return None
 
-        # The epoch is the version of the catalog against which `_state` was last validated.
         # Read the epoch before choosing the partition, so that the lookup notices if partitions are added in between.
         state = self._state
-        epoch = state.epoch
+        catalog_version = state.catalog_version
         raw_key: Any = key
         if type(key) is not bytes or not self.key_serde.is_identity:
             raw_key = self._encoder.raw_key(key)
         if partition is None:
             partition = self._encoder.partition_of(raw_key) if len(state.log_ids) > 1 else 0
 
-        lookup = self._try_lookup(state, epoch, partition, raw_key)
+        lookup = self._try_lookup(state, catalog_version, partition, raw_key)
         if lookup is None:
             return None
         raw_fields = lookup[0]

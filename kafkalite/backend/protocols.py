@@ -694,7 +694,7 @@ class Topics(Protocol):
 class AccessPolicy(NamedTuple):
     """Who may use a kafkalite server."""
 
-    epoch: int
+    catalog_version: int
     """Changes whenever users or ACLs do."""
     requires_login: bool
     acls: Sequence[Acl] | None
@@ -709,7 +709,7 @@ class RemoteAccess(Protocol):
 
     @idempotent
     def policy(self, known_epoch: int = -1) -> AccessPolicy:
-        """Return the leader's current policy. If its epoch is `known_epoch`, the ACLs are omitted and empty."""
+        """Return the leader's current policy. If its catalog version is `known_epoch`, the ACLs are empty."""
 
     def is_password(self, name: str, password: str) -> bool:
         """Return whether the leader accepts this login. The password is not sent."""

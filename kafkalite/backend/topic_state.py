@@ -3,7 +3,7 @@
 `storage.catalog` describes the value from which a `TopicState` is built. A remote backend builds the same value.
 
 Each partition is a *log*, with an id that is unique in the store. An *extent* is a range of log ids, as
-[first log id, count]. A topic's partitions are numbered through its extents, in order.
+[first log id, count]. A topic's partitions are numbered through its log_ranges, in order.
 """
 
 import re
@@ -72,14 +72,14 @@ def check_description(name: str, value: Mapping[str, Any]) -> None:
     require("topic id", type(value["id"]) is bytes and len(value["id"]) == _TOPIC_ID_SIZE)
     require("creation time", value["created_ms"], INT64)
 
-    extents = value["logs"]
+    log_ranges = value["logs"]
     positive_numbers = NATURAL[1:]
-    require("extents", extents, [(NATURAL, positive_numbers)])
-    partition_count = check_partitions(sum(count for _, count in extents))
+    require("log ranges", log_ranges, [(NATURAL, positive_numbers)])
+    partition_count = check_partitions(sum(count for _, count in log_ranges))
 
-    # The extents must not overlap, and must end within the range of log ids.
+    # The log ranges must not overlap, and must end within the range of log ids.
     previous_end = 0
-    for first, count in sorted(extents):
+    for first, count in sorted(log_ranges):
         require("log ids", previous_end <= first)
         previous_end = first + count
     require("log ids", previous_end <= _LOG_ID_END)
@@ -92,20 +92,20 @@ def check_description(name: str, value: Mapping[str, Any]) -> None:
 
 
 class TopicState:
-    """A topic's catalog state, one per process. `epoch` is the catalog version that it was validated against."""
+    """A topic's catalog state, one per process. It was last validated against `catalog_version`."""
 
     __slots__ = (
         "__weakref__",
         "added_start_offset",
+        "catalog_version",
         "created_ms",
         "earlier_end_offsets",
-        "epoch",
-        "extents",
         "has_append_rules",
         "has_bounded_key_index",
         "is_compacted",
         "is_unchosen",
         "log_ids",
+        "log_ranges",
         "max_future_ms",
         "max_record_bytes",
         "name",
@@ -114,16 +114,16 @@ class TopicState:
         "topic_id",
     )
 
-    def __init__(self, name: str, value: Mapping[str, Any], epoch: int) -> None:
+    def __init__(self, name: str, value: Mapping[str, Any], catalog_version: int) -> None:
         self.name = name
         self.topic_id: bytes = value["id"]
         self.created_ms: int = value["created_ms"]
-        self.epoch = epoch
+        self.catalog_version = catalog_version
         self.update(value)
 
     def update(self, value: Mapping[str, Any]) -> None:
         """Update what may change while the topic exists."""
-        self.extents: list[list[int]] = value["logs"]
+        self.log_ranges: list[list[int]] = value["logs"]
         self.earlier_end_offsets: list[list[int]] = value.get("grown", [])
         """The end offsets of all partitions each time that more were added. A repartition orders records by them."""
         self.added_start_offset: int = value.get("added_start", 0)
@@ -147,7 +147,7 @@ class TopicState:
         self.has_bounded_key_index: bool = has_size_limit and settings["key_index"]
         """Whether the topic has a key index whose size `retention_bytes` limits."""
         self.is_compacted: bool = "compact" in self.settings["cleanup_policy"]
-        self.log_ids = log_ids_of(self.extents)
+        self.log_ids = log_ids_of(self.log_ranges)
 
     def limit_batch_bytes(self, batch_bytes: int) -> int:
         """Reduce the size of a batch to suit `retention_bytes`, which a partition exceeds by up to one batch."""
@@ -180,7 +180,7 @@ class TopicState:
 
     def has_log(self, log_id: int) -> bool:
         """Return whether one of the partitions is in this log."""
-        return any(first <= log_id < first + count for first, count in self.extents)
+        return any(first <= log_id < first + count for first, count in self.log_ranges)
 
     def partitions_to_add(self, partitions: int) -> int:
         """Return how many partitions to add to reach this count; raise `InvalidPartitionsError` if none."""
@@ -201,7 +201,7 @@ class TopicState:
         return self.log_ids[partition]
 
 
-_COPIED_ATTRIBUTES: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "epoch")]
+_COPIED_ATTRIBUTES: Final = [name for name in TopicState.__slots__ if name not in ("__weakref__", "catalog_version")]
 """What `TopicStates.keep` copies, in this order. As in `TopicState.update`, the limits must precede `settings`."""
 
 
@@ -227,8 +227,8 @@ class TopicStates:
         if state is not None and state.topic_id == new_state.topic_id:
             for attribute in _COPIED_ATTRIBUTES:
                 setattr(state, attribute, getattr(new_state, attribute))
-            # The epoch is set last, because other threads trust a state that has the current epoch.
-            state.epoch = new_state.epoch
+            # The version is set last, because other threads trust a state that has the current version.
+            state.catalog_version = new_state.catalog_version
             return state
 
         if len(self._states) >= self._prune_at:
@@ -244,9 +244,9 @@ class TopicStates:
         self._prune_at = 2 * len(self._states) + _MIN_STATES_TO_PRUNE
 
 
-def log_ids_of(extents: Sequence[Sequence[int]]) -> Sequence[int]:
-    """Return the log of each partition, given a topic's extents."""
-    ranges = [range(first, first + count) for first, count in extents]
+def log_ids_of(log_ranges: Sequence[Sequence[int]]) -> Sequence[int]:
+    """Return the log of each partition, given a topic's log ranges."""
+    ranges = [range(first, first + count) for first, count in log_ranges]
     if len(ranges) == 1:
         return ranges[0]
 

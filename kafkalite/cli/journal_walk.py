@@ -226,7 +226,7 @@ class LogNames:
         with contextlib.suppress(CorruptRecordError):  # The damage is reported when the frame is printed.
             validation.check_batch(frame.log_id, frame.batch)
             for topic in catalog.topics_in(batch.decode(frame.batch)[1]):
-                self._owners.add(topic.name, topic.extents)
+                self._owners.add(topic.name, topic.log_ranges)
 
     def name(self, log_id: int) -> str:
         """Return TOPIC-PARTITION, like Kafka's directory names, or "log N" while the topic is unknown."""

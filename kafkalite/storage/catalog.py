@@ -202,7 +202,7 @@ def topics_in(columns: Columns) -> list[TopicState]:
     for key, value in rows(columns):
         if key.startswith(index.TOPICS) and value is not None:
             name = key[1:].decode()
-            topics.append(TopicState(name, msgpack.unpackb(value), epoch=0))
+            topics.append(TopicState(name, msgpack.unpackb(value), catalog_version=0))
     return topics
 
 
@@ -220,4 +220,4 @@ def revalidate(transaction: lmdb.Transaction, topic: TopicState, catalog_version
 
     # The version is set last, because a state with the current version counts as up to date.
     topic.update(value)
-    topic.epoch = catalog_version
+    topic.catalog_version = catalog_version

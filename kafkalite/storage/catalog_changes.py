@@ -158,7 +158,7 @@ def _topic_change_appends(
     is_unchosen: bool = False,
 ) -> list[Append]:
     """Return the records that change a topic's settings, and add `added` partitions."""
-    log_ranges = topic.extents
+    log_ranges = topic.log_ranges
     grown = topic.earlier_end_offsets
     log_facts = []
     if added:

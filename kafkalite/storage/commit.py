@@ -837,7 +837,7 @@ class Committer:
             # `delayed.schedule` must have diverted scheduled records from their topic to an internal log.
             assert not schedule_ids or topic is None
             remaining_appends -= 1
-            if topic is not None and topic.epoch != group.catalog:
+            if topic is not None and topic.catalog_version != group.catalog:
                 # The catalog has changed since the topic was read. Update it in place, or raise if it was deleted.
                 catalog.revalidate(transaction, topic, group.catalog)
 

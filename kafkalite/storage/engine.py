@@ -781,9 +781,8 @@ class Engine:
 
         Args:
             topic: The topic to search.
-            catalog_version: `topic.epoch`, read before the partition was chosen. The lookup is declined if the catalog
-            has
-                changed since.
+            catalog_version: `topic.catalog_version`, read before the partition was chosen. The lookup is declined if
+                the catalog has changed since.
             partition: The key's partition.
             key: The serialized key.
             page: Empty to get the key's last record with `get_record`. Otherwise the last arguments of `find_key`,
@@ -897,7 +896,7 @@ class Engine:
                 self._recent_version = catalog_version
 
             cached_state = cache.get(name)
-            if cached_state is not None and cached_state.epoch == catalog_version:
+            if cached_state is not None and cached_state.catalog_version == catalog_version:
                 return cached_state
 
             stored_state = catalog.read_topic(transaction, name, catalog_version)
@@ -924,7 +923,7 @@ class Engine:
         with self.reading, self.index.begin_snapshot() as owned:
             try:
                 transaction = weakref.proxy(owned)
-                known_version = topic.epoch
+                known_version = topic.catalog_version
                 catalog_version = index.catalog_version(transaction)
                 if known_version != catalog_version:
                     catalog.revalidate(transaction, topic, catalog_version)

@@ -89,7 +89,7 @@ class Snapshot:
     def refresh(self, topic: TopicState) -> None:
         """Bring a topic's state up to date; raises `UnknownTopicError` if the topic was deleted."""
         catalog_version = self.positions.catalog
-        if topic.epoch != catalog_version:
+        if topic.catalog_version != catalog_version:
             catalog.revalidate(self.lmdb_transaction, topic, catalog_version)
 
     # Logs

@@ -41,9 +41,9 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
     existing_chunks = from_batches(raw_topic.batches(start=start, until=existing_until))
     for chunk in chain(sample_chunks, existing_chunks):
         layout.learn(chunk)
-    layout.freeze()
+    layout.finalize()
 
-    # The layout is frozen, so a new field that `find_fields` detects sets the row's `_error` instead of adding a
+    # The layout is final, so a new field that `find_fields` detects sets the row's `_error` instead of adding a
     # column.
     batches = (layout.read(chunk, layout.schema.names, find_fields=True).batch for chunk in chunks)
     return pa.RecordBatchReader.from_batches(layout.schema, batches)

@@ -34,7 +34,7 @@ from kafkalite.cli.service import (
 )
 from kafkalite.config import resolved
 from kafkalite.network.server.configs import find_setting
-from kafkalite.network.server.http.probe import Probe
+from kafkalite.network.server.http.server_watch import ServerWatch
 from kafkalite.network.server.server import tls_of
 from kafkalite.system import disk, signals
 
@@ -140,11 +140,11 @@ def serve(
     # Java also raises this limit, which caps the connections and the group members.
     disk.raise_open_file_limit()
     server = None
-    probe = Probe()
+    watch = ServerWatch()
     tls = tls_of(tls_cert, tls_key)
     ready: dict[str, str | None] = dict.fromkeys(("bootstrap", "path", "registry"))
 
-    with monitoring(host, http_port, tls, probe.state, settings) as metrics_url, contextlib.ExitStack() as stack:
+    with monitoring(host, http_port, tls, watch.state, settings) as metrics_url, contextlib.ExitStack() as stack:
         access = SecurityOptions(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         if not is_url(store):
             store_settings, server_settings = _split_settings(store, settings)
@@ -152,7 +152,7 @@ def serve(
             if store == MEMORY:
                 store = served.location
             server = kafkalite.Server(
-                served, host, port, server_settings, tls, insecure=insecure, on_start=probe.attach
+                served, host, port, server_settings, tls, insecure=insecure, on_start=watch.attach
             )
             stack.enter_context(server)
             ready |= {"bootstrap": server.bootstrap, "path": served.location}

@@ -143,7 +143,7 @@ class Layout:
         self.is_declared = self._values.tp is not Any or self._values.format == "str"
         """Whether the set of columns is given, so that other fields are ignored."""
         self._is_fixed = False
-        self._is_frozen = False
+        self._is_final = False
         self._start(None if self.is_declared else declaration)
 
         self.omitted_field: str | None = None
@@ -252,7 +252,7 @@ class Layout:
         with self._changing():
             self.columns |= {name: Column(name, UNKNOWN) for name in names if self.column(name) is None}
 
-    def freeze(self) -> None:
+    def finalize(self) -> None:
         """Keep the current columns. From now on, a value or a field that does not fit them sets `_error`."""
         for column in (*self.columns.values(), self.key):
             if column.kind is UNKNOWN:
@@ -260,7 +260,7 @@ class Layout:
             elif column.kind is kinds.SMALL_INTEGER:
                 column.kind = kinds.BIGINT
         self._is_fixed = True
-        self._is_frozen = True
+        self._is_final = True
         self._name_columns()
 
     # Reading
@@ -395,7 +395,7 @@ class Layout:
             is_named = fold(name) in self._folded_words
             if not (is_named or is_described or reading.find_fields):
                 return None
-            if self._is_frozen or (not is_named and len(self.columns) >= MAX_FIELDS):
+            if self._is_final or (not is_named and len(self.columns) >= MAX_FIELDS):
                 self.omitted_field = name
                 reading.invalid.setdefault(index, f"the field {name!r} has no column")
                 return None
@@ -406,7 +406,7 @@ class Layout:
 
     def _describe(self, reading: _Reading, schema: Schema, index: int, *, is_key: bool = False) -> None:
         """Widen the columns as a registered schema requires, the first time that a record has it."""
-        if (is_key, schema) in self._described or self._is_frozen:
+        if (is_key, schema) in self._described or self._is_final:
             return
         description = fields.of_schema(schema)
         if is_key:
@@ -424,7 +424,7 @@ class Layout:
         self._described.add((is_key, schema))
 
     def _convert(self, reading: _Reading, column: Column, values: Sequence[Any]) -> list[Any]:
-        is_fixed = self._is_frozen if column is self.key else self._is_fixed
+        is_fixed = self._is_final if column is self.key else self._is_fixed
         widens = not is_fixed and column.field not in reading.kept
         converted, misfits = column.convert(values, reading.chunk.place, widens=widens, pinned=reading.pinned)
         reading.invalid = misfits | reading.invalid

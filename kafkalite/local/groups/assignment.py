@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from kafkalite.backend.partition_order import initial_order
 from kafkalite.backend.protocols import Backlog, Fetched, Subscription
 from kafkalite.backend.read_limits import (
     MAX_CACHED_BYTES,
@@ -27,7 +28,6 @@ from kafkalite.backend.read_limits import (
 )
 from kafkalite.backend.skips import reset_offset
 from kafkalite.backend.topic_state import TopicState
-from kafkalite.backend.turns import first_turns
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.runs import concatenate, size_of
@@ -106,11 +106,11 @@ class OwnedPartitions:
                     chosen_starts[log_id] = offset
                 self.go_to(log_id, offset)
 
-            # These partitions go to the front of the queue. `first_turns` shuffles them, because in a fixed order a job
+            # These partitions go first in the queue. `initial_order` shuffles them, because in a fixed order a job
             # that takes only a few records each time would never get past the first one. Its seed is the committed
             # offsets, so the order is reproducible, and varies as the group makes progress.
             progress = {log_id: committed.get(log_id, 0) for log_id in sorted(logs)}
-            for log_id in first_turns(progress):
+            for log_id in initial_order(progress):
                 self._turns.move_to_end(log_id, last=False)
 
             # A chosen start counts as a seek, because it may be lower than the last commit.
@@ -214,10 +214,10 @@ class OwnedPartitions:
         since = self._pending.changes.since
         return -1 if since is None else since.catalog
 
-    def interest(self, ends: Mapping[int, int] | None, group_slot: int) -> Interest:
+    def interest(self, ends: Mapping[int, int] | None, epoch_cell: int) -> Interest:
         """Return what to wait for: the group, and the partitions that are neither paused nor at their end in `ends`.
 
-        `group_slot` is the number by which other processes wake the members of this group.
+        `epoch_cell` is the number by which other processes wake the members of this group.
         """
         excluded = self.paused.copy()
         if ends is not None:
@@ -227,7 +227,7 @@ class OwnedPartitions:
             last_excluded, interest = self._interest
             if last_excluded == excluded:
                 return interest
-        interest = Interest(self.positions.keys() - excluded, group_slot)
+        interest = Interest(self.positions.keys() - excluded, epoch_cell)
         self._interest = excluded, interest
         return interest
 

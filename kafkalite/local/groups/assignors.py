@@ -23,8 +23,8 @@ most one partition more. So among members with equal subscriptions, counts diffe
 The sticky assignor lets members keep their partitions. It gives each free partition to the subscriber with the fewest,
 beginning with topics that have few subscribers, since they leave less choice. Then it moves single partitions along the
 shortest path from the fullest member to an emptier one, until the assignment is balanced. It moves partitions that a
-member has just been given before those that the member had. Topics with the same subscribers form one *pool*: paths are
-searched over the few pools, not over the many partitions.
+member has just been given before those that the member had. Topics with the same subscribers form one *bundle*: paths
+are searched over the few bundles, not over the many partitions.
 """
 
 from collections import defaultdict
@@ -88,8 +88,8 @@ def round_robin_assignor(subscriptions: Mapping[str, MemberSubscription], topics
 def sticky_assignor(subscriptions: Mapping[str, MemberSubscription], topics: Topics) -> Assignments:
     """Assign like Kafka's StickyAssignor: balanced, with as few moves as possible."""
     balance = _Balance(_ordered_members(subscriptions), subscriptions)
-    for subscribers, partitions in _pools(subscriptions, topics).items():
-        balance.add_pool(subscribers, partitions)
+    for subscribers, partitions in _bundles(subscriptions, topics).items():
+        balance.add_bundle(subscribers, partitions)
     balance.assign_unassigned()
     balance.rebalance()
     return balance.assignment()
@@ -174,7 +174,7 @@ def _problems(
 # The sticky assignor
 
 
-Pool = int
+Bundle = int
 """The index of a set of topics with the same subscribers. A tuple of them as a key would be hashed at each access."""
 
 
@@ -188,26 +188,26 @@ class _Balance:
     """The number of partitions that each member has."""
     rank: dict[str, int] = field(default_factory=dict)
     """Each member's index in `members`. It breaks ties, so that the result is deterministic."""
-    partitions: dict[str, dict[Pool, list[int]]] = field(default_factory=dict)
-    """Each member's partitions by pool, with previously owned ones first."""
-    pools: list[tuple[str, ...]] = field(default_factory=list)
-    """The subscribers of each pool."""
+    partitions: dict[str, dict[Bundle, list[int]]] = field(default_factory=dict)
+    """Each member's partitions by bundle, with previously owned ones first."""
+    bundles: list[tuple[str, ...]] = field(default_factory=list)
+    """The subscribers of each bundle."""
     unassigned: list[list[int]] = field(default_factory=list)
-    """The partitions of each pool that have no previous owner."""
+    """The partitions of each bundle that have no previous owner."""
 
     def __post_init__(self) -> None:
         self.load = dict.fromkeys(self.members, 0)
         self.rank = {member_id: number for number, member_id in enumerate(self.members)}
         self.partitions = {member_id: defaultdict(list) for member_id in self.members}
 
-    def add_pool(self, subscribers: tuple[str, ...], partitions: Sequence[tuple[int, int]]) -> None:
-        """Add a pool of partitions, as (number, log id). Each stays with its first previous owner, or is unassigned.
+    def add_bundle(self, subscribers: tuple[str, ...], partitions: Sequence[tuple[int, int]]) -> None:
+        """Add a bundle of partitions, as (number, log id). Each stays with its first previous owner, or is unassigned.
 
         Partitions are kept in order of partition number, not topic by topic, and are moved from the end. So a member
         loses partitions of all its topics evenly.
         """
-        pool = len(self.pools)
-        self.pools.append(subscribers)
+        bundle = len(self.bundles)
+        self.bundles.append(subscribers)
 
         free_numbers = {log_id: number for number, log_id in partitions}
         for member_id in subscribers:
@@ -217,20 +217,20 @@ class _Balance:
             # The sort is stable, so partitions with the same number stay in the order of their topics.
             in_topic_order = [log_id for log_id in free_numbers if log_id in retained]
             for log_id in sorted(in_topic_order, key=free_numbers.__getitem__):
-                self.partitions[member_id][pool].append(log_id)
+                self.partitions[member_id][bundle].append(log_id)
                 self.load[member_id] += 1
                 del free_numbers[log_id]
         self.unassigned.append(list(free_numbers))
 
     def assign_unassigned(self) -> None:
         """Assign each unassigned partition to the subscriber that has the fewest."""
-        # Pools with few subscribers come first, because they leave less choice.
-        for pool in sorted(range(len(self.pools)), key=lambda pool: len(self.pools[pool])):
-            heap = [(self.load[member_id], self.rank[member_id], member_id) for member_id in self.pools[pool]]
+        # Bundles with few subscribers come first, because they leave less choice.
+        for bundle in sorted(range(len(self.bundles)), key=lambda bundle: len(self.bundles[bundle])):
+            heap = [(self.load[member_id], self.rank[member_id], member_id) for member_id in self.bundles[bundle]]
             heapify(heap)
-            for partition in self.unassigned[pool]:
+            for partition in self.unassigned[bundle]:
                 load, rank, member_id = heap[0]
-                self._put(member_id, pool, partition)
+                self._put(member_id, bundle, partition)
                 heapreplace(heap, (load + 1, rank, member_id))
 
     def rebalance(self) -> None:
@@ -268,8 +268,8 @@ class _Balance:
         is_direct = len(path) == 1
         count = self._move_count(fullest, receiver, predecessors) if is_direct else 1
         for _ in range(count):
-            for source, pool, target in path:
-                self._move(source, pool, target)
+            for source, bundle, target in path:
+                self._move(source, bundle, target)
         return True
 
     def _move_count(self, source: str, target: str, reachable: Iterable[str]) -> int:
@@ -281,41 +281,41 @@ class _Balance:
         deficit = mean_floor - self.load[target]
         return max(1, min(surplus, deficit))
 
-    def _reachable(self, start: str) -> dict[str, tuple[str, Pool]]:
-        """Return the members reachable from `start`, nearest first, each with its predecessor and pool.
+    def _reachable(self, start: str) -> dict[str, tuple[str, Bundle]]:
+        """Return the members reachable from `start`, nearest first, each with its predecessor and bundle.
 
-        This is a breadth-first search. A member reaches all subscribers of each pool in which it has a partition.
+        This is a breadth-first search. A member reaches all subscribers of each bundle in which it has a partition.
         """
-        predecessors: dict[str, tuple[str, Pool]] = {}
+        predecessors: dict[str, tuple[str, Bundle]] = {}
         queue = [start]
-        seen_pools: set[Pool] = set()
+        seen_bundles: set[Bundle] = set()
 
         for source in queue:
-            for pool in self.partitions[source]:
+            for bundle in self.partitions[source]:
                 if len(predecessors) == len(self.members) - 1:
                     return predecessors  # all other members were reached
-                if pool in seen_pools:
+                if bundle in seen_bundles:
                     continue
-                seen_pools.add(pool)
-                unvisited = [peer for peer in self.pools[pool] if peer != start and peer not in predecessors]
-                predecessors.update(dict.fromkeys(unvisited, (source, pool)))
+                seen_bundles.add(bundle)
+                unvisited = [peer for peer in self.bundles[bundle] if peer != start and peer not in predecessors]
+                predecessors.update(dict.fromkeys(unvisited, (source, bundle)))
                 queue += unvisited
         return predecessors
 
-    def _move(self, source: str, pool: Pool, target: str) -> None:
-        """Move the last partition that `source` has in a pool to `target`."""
-        partitions = self.partitions[source].get(pool)
+    def _move(self, source: str, bundle: Bundle, target: str) -> None:
+        """Move the last partition that `source` has in a bundle to `target`."""
+        partitions = self.partitions[source].get(bundle)
         if not partitions:
-            # A series of moves has used up this pool. `rebalance` then searches for another path.
+            # A series of moves has used up this bundle. `rebalance` then searches for another path.
             return
         self.load[source] -= 1
-        self._put(target, pool, partitions.pop())
+        self._put(target, bundle, partitions.pop())
         if not partitions:
-            del self.partitions[source][pool]
+            del self.partitions[source][bundle]
 
-    def _put(self, member_id: str, pool: Pool, partition: int) -> None:
+    def _put(self, member_id: str, bundle: Bundle, partition: int) -> None:
         """Insert a partition. Previously owned ones come first, because partitions are moved from the end."""
-        partitions = self.partitions[member_id][pool]
+        partitions = self.partitions[member_id][bundle]
         if partition in self.subscriptions[member_id].owned:
             partitions.insert(0, partition)
         else:
@@ -323,24 +323,24 @@ class _Balance:
         self.load[member_id] += 1
 
 
-def _path(end: str, start: str, predecessors: Mapping[str, tuple[str, Pool]]) -> list[tuple[str, Pool, str]]:
-    """Return the moves, as (source, pool, target), that take one partition from `start` and add one to `end`."""
-    moves: list[tuple[str, Pool, str]] = []
+def _path(end: str, start: str, predecessors: Mapping[str, tuple[str, Bundle]]) -> list[tuple[str, Bundle, str]]:
+    """Return the moves, as (source, bundle, target), that take one partition from `start` and add one to `end`."""
+    moves: list[tuple[str, Bundle, str]] = []
     while end != start:
-        source, pool = predecessors[end]
-        moves.append((source, pool, end))
+        source, bundle = predecessors[end]
+        moves.append((source, bundle, end))
         end = source
     return moves[::-1]
 
 
-def _pools(
+def _bundles(
     subscriptions: Mapping[str, MemberSubscription], topics: Topics
 ) -> dict[tuple[str, ...], list[tuple[int, int]]]:
     """Return the partitions as (number, log id), grouped by the subscribers of their topics."""
-    pools: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
+    bundles: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
     for topic, members in sorted(_subscribers(subscriptions, topics).items()):
-        pools[tuple(members)] += enumerate(topics[topic])
-    return pools
+        bundles[tuple(members)] += enumerate(topics[topic])
+    return bundles
 
 
 # Shared helpers

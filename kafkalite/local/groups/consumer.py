@@ -82,7 +82,7 @@ class LocalMember:
         is_passive = self._auto_commits and not self._listener.has_callbacks
         # Dead members are removed first, so that this one can take over their partitions immediately.
         heartbeat_service(self._engine).remove_dead_members(group_ids=[self.group_id])
-        leftovers.sweep_once(self._engine)
+        leftovers.remove_once(self._engine)
 
         membership = Membership(self._engine, self.group_id, self._config.settings, is_passive=is_passive)
         try:
@@ -279,7 +279,7 @@ class LocalMember:
             # is no new change, a rebalance callback is polling within `sync`, and trying again would never end.
             return membership.has_changed()
 
-        interest = self._assignment.interest(ends, membership.slot)
+        interest = self._assignment.interest(ends, membership.epoch_cell)
 
         def is_ready() -> bool:
             try:
@@ -306,7 +306,7 @@ class LocalMember:
         return True
 
     def wake(self) -> None:
-        self._engine.wakeup.notify_groups([self.membership.slot])
+        self._engine.wakeup.notify_groups([self.membership.epoch_cell])
 
     def take(self, partition: int, max_records: int | None, ends: Mapping[int, int] | None) -> Fetched | None:
         """Return a partition's next records and mark it as in flight, or return None if there are none to deliver."""

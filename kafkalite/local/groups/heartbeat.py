@@ -184,7 +184,7 @@ class HeartbeatService:
         if catalog not in (member.catalog, member.announced_catalog):
             # Topics have changed. The announcement makes `has_changed` true, so that the member checks its topics.
             member.announced_catalog = catalog
-            self.engine.wakeup.notify_groups([member.slot])
+            self.engine.wakeup.notify_groups([member.epoch_cell])
         if member.has_changed():
             member.interrupt()
 
@@ -241,7 +241,7 @@ class HeartbeatService:
 
         needs_probes = False
         for group_id, member in member_by_group.items():
-            epoch = member.page.epochs[member.slot]
+            epoch = member.page.epochs[member.epoch_cell]
             names_epoch, names = cached_peers.get(group_id, (_UNKNOWN_EPOCH, set()))
             if names_epoch != epoch:
                 names_epoch, names = self.engine.read(_peers_at, group_id, epoch)

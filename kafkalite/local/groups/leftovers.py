@@ -1,7 +1,7 @@
 """Removal of the member files that killed processes have left in `run/members`.
 
 A consumer group removes its own dead members. That misses the members of share groups, of groups that are never used
-again, and those that were killed while they joined or left. So each process *sweeps* before its first member joins.
+again, and those that were killed while they joined or left. So each process removes them before its first member joins.
 """
 
 import contextlib
@@ -13,10 +13,10 @@ from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.member_file import file_name
 
 TIMEOUT = 1.0
-"""The seconds that a sweep waits for the write lock."""
+"""The seconds that the removal waits for the write lock."""
 
 
-def sweep_once(engine: Engine) -> None:
+def remove_once(engine: Engine) -> None:
     """Remove all dead members and their files, unless this process has already done so."""
     files = engine.member_files
     if files.is_swept:
@@ -24,11 +24,11 @@ def sweep_once(engine: Engine) -> None:
 
     with contextlib.suppress(StoreBusyError, StoreFullError):  # The next member tries again.
         if files.unlocked():
-            _sweep(engine)
+            _remove(engine)
         files.is_swept = True
 
 
-def _sweep(engine: Engine) -> None:
+def _remove(engine: Engine) -> None:
     """Remove the dead members of consumer groups, and then the unlocked files that belong to none of their members."""
     # A process that uses only share groups rarely needs these modules.
     from kafkalite.local.groups.group_log import members_of  # noqa: PLC0415

@@ -128,8 +128,8 @@ class Membership:
         self._interrupt: Callable[[], Callable[[], None] | None] = do_nothing
         """A weak reference to the method that interrupts the current delivery."""
         self._engine = engine
-        self.slot = epoch_cell(group_id)
-        """The slot of the group's epoch in the shared page."""
+        self.epoch_cell = epoch_cell(group_id)
+        """The index of the group's epoch cell in the shared page."""
         self._encoder = OffsetCommits(group_id)
         self._read_page_epoch = -1
         """The page epoch at the last `sync`."""
@@ -182,7 +182,7 @@ class Membership:
             interrupt()
 
     def has_changed(self) -> bool:
-        """Return whether the catalog, the group, or another group in the same slot has changed since `sync`."""
+        """Return whether the catalog, the group, or another group in the same epoch cell has changed since `sync`."""
         # A transaction postpones all changes, unless the group has removed the member, which clears its heartbeat.
         if self.is_held and self.owned and self.file.words[HEARTBEAT]:
             return False
@@ -190,7 +190,7 @@ class Membership:
         # New topics are found by comparison with the target assignment, which a member at epoch 0 does not have yet.
         has_new_topics = self.announced_catalog > self.catalog and self.epoch > 0
         try:
-            return bool(self.page.epochs[self.slot] != self._read_page_epoch) or has_new_topics
+            return bool(self.page.epochs[self.epoch_cell] != self._read_page_epoch) or has_new_topics
         except ValueError as error:  # the page was closed with the store
             raise ClosedError("the store was closed during the call: open it again") from error
 
@@ -263,7 +263,7 @@ class Membership:
         It owns the latter until `release`. Raises `FencedMemberError`.
         """
         # The page epoch is always read before the group, so that `has_changed` notices a change in between.
-        page_epoch = self.page.epochs[self.slot]
+        page_epoch = self.page.epochs[self.epoch_cell]
         if self._is_unchanged(page_epoch):
             self._read_page_epoch = page_epoch
             self.needs_refresh = True
@@ -272,7 +272,7 @@ class Membership:
 
         # Reporting changed topics or installing a target changes the group again, so another heartbeat follows.
         for _ in range(MAX_SYNC_HEARTBEATS):
-            self._read_page_epoch = self.page.epochs[self.slot]
+            self._read_page_epoch = self.page.epochs[self.epoch_cell]
             group = self._step(self._heartbeat_events)
             has_current_target = group.target_epoch == group.epoch
             if has_current_target and self._report_topic_changes():
@@ -443,7 +443,7 @@ class Membership:
             # This raises `ConfigError` for a share group, or a classic group that cannot become a consumer group.
             refuse_other_type(self._engine, snapshot, self.group_id, may_upgrade=True)
             try:
-                result = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self.slot)
+                result = step(loaded, prepare(loaded.group), self._engine.member_files, self.page, self.epoch_cell)
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
 
@@ -461,7 +461,7 @@ class Membership:
 
         result.deactivate_files(self._engine.member_files)
         if result.is_changed:
-            self._engine.wakeup.notify_groups([self.slot])
+            self._engine.wakeup.notify_groups([self.epoch_cell])
         self.record_deadline(group.next_deadline(), version)
         return group
 
@@ -625,7 +625,7 @@ class Membership:
 
     def _knows_its_partitions(self) -> bool:
         """Return whether no partition can have moved to another member unnoticed. Requires WRITE."""
-        return not self.file.words[PASSIVE] or bool(self._applied_page_epoch == self.page.epochs[self.slot])
+        return not self.file.words[PASSIVE] or bool(self._applied_page_epoch == self.page.epochs[self.epoch_cell])
 
     def _refuse_outdated(self, snapshot: Snapshot, offsets: Offsets) -> None:
         """Raise `FencedMemberError` if an offset would undo another member's commit. Requires WRITE."""
@@ -659,7 +659,7 @@ class Membership:
         def select(logs: Container[int]) -> Offsets:
             nonlocal is_current
             # The member updates its positions before it marks an epoch as applied, so the epoch must be read first.
-            is_current = bool(self._applied_page_epoch == self.page.epochs[self.slot])
+            is_current = bool(self._applied_page_epoch == self.page.epochs[self.epoch_cell])
             # These positions stop before any record whose output may still be in a producer's buffer.
             positions = self.file.committable() if is_current else {}
             return {log_id: position for log_id, position in self.uncommitted(positions).items() if log_id in logs}

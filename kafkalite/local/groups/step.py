@@ -56,10 +56,12 @@ class StepResult:
             files.remove(file_name(member_id))
 
 
-def step(loaded: LoadedGroup, events: Sequence[Event], files: MemberFiles, page: SharedPage, slot: int) -> StepResult:
+def step(
+    loaded: LoadedGroup, events: Sequence[Event], files: MemberFiles, page: SharedPage, epoch_cell: int
+) -> StepResult:
     """Apply events to a group, and return what the caller must commit. Requires WRITE. Raises `GroupError`.
 
-    `slot` is the index of the group's epoch in the shared page.
+    `epoch_cell` is the index of the group's epoch in the shared page.
     """
     group = loaded.group
     now_ms = clock.awake_ms()
@@ -75,7 +77,7 @@ def step(loaded: LoadedGroup, events: Sequence[Event], files: MemberFiles, page:
     if group.changed:
         result.is_changed = True
         # The epoch grows by at least one, because the number of a failed transaction is used again by the next one.
-        page.epochs[slot] = max(page.epochs[slot] + 1, loaded.snapshot.version())
+        page.epochs[epoch_cell] = max(page.epochs[epoch_cell] + 1, loaded.snapshot.version())
         # Either a member sees the new epoch before it delivers, or this step sees that its partition is in flight.
         memory_barrier()
         _revoke_idle_partitions(group, files, now_ms)

@@ -67,10 +67,12 @@ def _history_in_c(engine: Engine, source: Source, key_range: KeyRange, includes_
     key, partition_of, start, end, last = key_range
     budget = current_budget()
 
-    # The epoch is read first, so that the lookup is declined if the topic changes after the partition was chosen.
-    epoch = topic.epoch
+    # The version is read first, so the lookup is declined if the topic changes after the partition was chosen.
+    catalog_version = topic.catalog_version
     partition = partition_of(key)
-    lookup = engine.try_lookup(topic, epoch, partition, key, (start, end, last, includes_unpublished, PAGE_RECORDS))
+    lookup = engine.try_lookup(
+        topic, catalog_version, partition, key, (start, end, last, includes_unpublished, PAGE_RECORDS)
+    )
     if not lookup:
         return None
     locations, next_start, range_end, _ = lookup

@@ -125,7 +125,7 @@ class LocalShareMember:
             assignment = membership.assign(snapshot, self._config.group_id, existing_topics)
             return [*self._state.enter(snapshot, self.member_id, names), *assignment]
 
-        leftovers.sweep_once(self._engine)
+        leftovers.remove_once(self._engine)
         # The file comes first, because other processes consider a member without one dead.
         file = self._engine.member_files.create(self._file_name)
         try:
@@ -253,7 +253,7 @@ class LocalShareMember:
     def _scan(self, snapshot: Snapshot, ends: ShareEnds) -> PartitionScan:
         """Scan the partitions that may have work, the most urgent topics first."""
         # A retry that is not due yet is no work, but it keeps an iteration from reaching its end.
-        keys = self._state.active(snapshot, with_retries=ends is not None)
+        keys = self._state.unfinished_partitions(snapshot, with_retries=ends is not None)
         if self._config.has_priority:
             keys.sort(key=self._rank)
         return self._state.scan_partitions(snapshot, keys, self._readable_ends(keys, ends))

@@ -26,7 +26,7 @@ clock*, which does not.
 A member scans only its *active* partitions. One whose records are all finished stays so until its log changes, or its
 first retry is due: a lock or a new retry needs an unfinished record, and only a group without members can be reset.
 
-A partition is *overtaken* if the log start offset has passed its stored start offset. The next step stores the new one,
+A partition is *trimmed* if the log start offset has passed its stored start offset. The next step stores the new one,
 and reports the unfinished records before it, so exactly one member does.
 
 Every load reads the partition's rows. It decodes them only if they differ from those that the member last loaded or
@@ -46,9 +46,9 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeVar
 
 from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.partition_order import initial_order
 from kafkalite.backend.protocols import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType
 from kafkalite.backend.topic_state import TopicState
-from kafkalite.backend.turns import first_turns
 from kafkalite.errors import ConfigError, CorruptRecordError, StoreFullError, StoreVersionError, UnknownTopicError
 from kafkalite.formats.codec import internal_records as records
 from kafkalite.formats.codec.group_records import (
@@ -241,8 +241,8 @@ class _Decoded(NamedTuple):
     partition: SharePartition
     snapshot: PartitionSnapshot
     locks: list[AcquisitionLock]
-    overtaken: SharePartition | None = None
-    """If the partition is overtaken, its state as it is stored."""
+    trimmed: SharePartition | None = None
+    """If the partition is trimmed, its state as it is stored."""
 
 
 @dataclass(eq=False, repr=False)
@@ -273,7 +273,7 @@ class ShareState:
         self._watched: dict[int, SharePartitionKey] = {}
         """The member's partitions, by log id."""
         self._pending = PendingLogs(self._engine)
-        """The logs of the active partitions."""
+        """The logs of the partitions that may have unfinished records."""
         self._retry_due_ms: dict[int, int] = {}
         """By log id, for the partitions that only wait for a retry: when it is due, in ms since the Unix epoch."""
         self._turn = 0
@@ -356,15 +356,15 @@ class ShareState:
     # Inspecting
 
     def watch(self, keys: Iterable[SharePartitionKey]) -> None:
-        """Set the member's partitions, which are all active at first."""
+        """Set the member's partitions, all of which are scanned at first."""
         watched = {key.log_id: key for key in keys}
         pending = PendingLogs(self._engine)
 
         def replace(snapshot: Snapshot) -> None:
             progress = {log_id: self._progress_of(snapshot, key) for log_id, key in watched.items()}
-            # `first_turns` shuffles the partitions with the progress as its seed. In a fixed order, short jobs would
+            # `initial_order` shuffles the partitions with the progress as its seed. In a fixed order, short jobs would
             # all read the same partition first.
-            pending.add(first_turns(progress))
+            pending.add(initial_order(progress))
 
             # No scan sees only some of these changes: the threads of a process take their snapshots one at a time.
             self._watched = watched
@@ -384,12 +384,12 @@ class ShareState:
         end = snapshot.high_watermark(key.log_id)
         return end - partition.unfinished(end)
 
-    def active(self, snapshot: Snapshot, *, with_retries: bool = False) -> list[SharePartitionKey]:
+    def unfinished_partitions(self, snapshot: Snapshot, *, with_retries: bool = False) -> list[SharePartitionKey]:
         """Return the partitions that may have work, starting at the one whose turn it is.
 
         `with_retries` includes the partitions whose retries are not due yet.
         """
-        # `_pending.turns` has the active logs. `update` adds those that have changed since the last call.
+        # `_pending.turns` has the logs to scan. `update` adds those that have changed since the last call.
         self._pending.update(snapshot)
 
         retry_due_ms = self._retry_due_ms
@@ -424,7 +424,7 @@ class ShareState:
             partition = loaded.partition
             high_watermark = snapshot.high_watermark(key.log_id)
             end = _acquisition_end(high_watermark, key, ends)
-            if loaded.overtaken is not None or (not partition.spans and partition.start_offset < end):
+            if loaded.trimmed is not None or (not partition.spans and partition.start_offset < end):
                 # Removed records must be reported, or the window is empty and there are new records.
                 candidates.append(key)
                 is_finished = False
@@ -623,8 +623,8 @@ class ShareState:
         """
         now_ms = clock.awake_ms()
         outputs: list[Output] = []
-        if loaded.overtaken is not None:
-            self._find_removed(step, key, loaded.overtaken, loaded.log_start_offset)
+        if loaded.trimmed is not None:
+            self._find_removed(step, key, loaded.trimmed, loaded.log_start_offset)
 
         acknowledgements = step.acknowledgements.get(key, ())
         if acknowledgements:
@@ -680,18 +680,18 @@ class ShareState:
             appends += delayed.appends_of(retry_records)
         return appends
 
-    def _find_removed(self, step: ShareStep, key: SharePartitionKey, overtaken: SharePartition, log_start: int) -> None:
+    def _find_removed(self, step: ShareStep, key: SharePartitionKey, trimmed: SharePartition, log_start: int) -> None:
         """Report the unfinished records before the log start offset, except those that a member is processing."""
-        dead_owners = self._dead_owners(overtaken)
+        dead_owners = self._dead_owners(trimmed)
         if key in step.leaves and key not in step.acknowledgements:
             dead_owners |= {self.owner}
         now_ms = clock.awake_ms()
 
-        for span in overtaken.spans:
+        for span in trimmed.spans:
             is_in_flight = span.until_ms > now_ms and span.owner not in dead_owners
             if span.state not in DONE and not is_in_flight:
                 _add_removed(step, key, span.first, span.last, log_start)
-        _add_removed(step, key, overtaken.end_offset, MAX_OFFSET, log_start)
+        _add_removed(step, key, trimmed.end_offset, MAX_OFFSET, log_start)
 
     def _resume_retry(
         self, snapshot: WritableSnapshot, step: ShareStep, key: SharePartitionKey, partition: SharePartition, end: int
@@ -827,9 +827,9 @@ class ShareState:
         durable_state = PartitionSnapshot(log_start) if stored is None else _snapshot_of(stored)
         locks = [entry for entry in locks_and_causes if entry.delivery_count]
         partition.restore(durable_state, locks)
-        overtaken = None
+        trimmed = None
         if log_start > partition.start_offset:
-            overtaken = self._new_partition(partition.start_offset, partition.spans)
+            trimmed = self._new_partition(partition.start_offset, partition.spans)
             partition.step(LogStart(log_start), _BEFORE_ALL_EXPIRIES_MS)
 
         decoded = _Decoded(
@@ -841,7 +841,7 @@ class ShareState:
             partition,
             partition.snapshot(),
             partition.locks(),
-            overtaken,
+            trimmed,
         )
         key.decoded = decoded
         return decoded
@@ -861,7 +861,7 @@ class ShareState:
         snapshot = partition.snapshot()
         locks = partition.locks()
 
-        if snapshot != loaded.snapshot or loaded.overtaken is not None:
+        if snapshot != loaded.snapshot or loaded.trimmed is not None:
             now_ms = clock.now_ms()
             epoch = stored.snapshot_epoch + 1 if stored else 0
             created_ms = stored.create_timestamp_ms if stored else now_ms

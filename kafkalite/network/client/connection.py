@@ -4,8 +4,8 @@ One broker of a kafkalite cluster leads all partitions, and Metadata names it as
 A `BrokerLink` is one socket with one request in flight. A `ClusterConnection` keeps idle links, so that threads do not
 wait for each other. It holds no lock, and a forked child opens its own links.
 
-A healthy broker may take long to respond. So a link that receives nothing *probes*: it asks on another link who leads.
-It gives up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`. The probe runs in a
+A healthy broker may take long to respond. So a link that receives nothing makes a *leader check*: it asks on another link who leads.
+It gives up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`. The check runs in a
 thread, so that the link can receive in the meantime.
 
 The extension APIs are the requests that only kafkalite has. `calls.allowance()` is the number of seconds that the
@@ -68,10 +68,10 @@ SETUP_TIMEOUT: Final = 5.0
 """Seconds for connecting to one broker and authenticating, before the next one is tried."""
 SILENCE_TIMEOUT: Final = 12.0
 """Seconds without a byte before a broker counts as failed. A quota may make it pause for 10."""
-PROBE_SECONDS: Final = 2.0
+LEADER_CHECK_SECONDS: Final = 2.0
 """Seconds without a byte between the checks that a link's broker still leads."""
-PROBE_POLL_SECONDS: Final = 0.02
-"""Seconds between a waiting link's checks for the outcome of its probe."""
+LEADER_CHECK_POLL_SECONDS: Final = 0.02
+"""Seconds between a waiting link's checks for the outcome of its check."""
 MIN_RATE: Final = 100_000
 """Bytes per second. A request or response gets more time for its size at this rate."""
 BACKOFF: Final = Backoff(initial=0.01, factor=2, maximum=0.25, jitter=0)
@@ -97,17 +97,17 @@ class LeaderInfo(NamedTuple):
     max_request_bytes: int = 0
 
 
-class _RunningProbe:
-    """A probe in its own thread. It may wait for a frozen broker, which must not delay the leader's response."""
+class _RunningLeaderCheck:
+    """A check in its own thread. It may wait for a frozen broker, which must not delay the leader's response."""
 
-    def __init__(self, probe: Callable[[], bool]) -> None:
+    def __init__(self, check_leader: Callable[[], bool]) -> None:
         self._outcomes: list[bool | NotLeaderError] = []
-        thread = BackgroundThread("kafkalite-probe", lingers=False)
-        thread.after(0, partial(self._run, probe))
-        thread.finish(0)  # At exit, Python may refuse to start a thread. The probe then runs here.
+        thread = BackgroundThread("kafkalite-leader-check", lingers=False)
+        thread.after(0, partial(self._run, check_leader))
+        thread.finish(0)  # At exit, Python may refuse to start a thread. The check then runs here.
 
     def is_done(self) -> bool:
-        """Return whether the probe has an outcome."""
+        """Return whether the check has an outcome."""
         return bool(self._outcomes)
 
     def result(self) -> bool:
@@ -117,9 +117,9 @@ class _RunningProbe:
             raise cast("NotLeaderError", self._outcomes.pop())
         return bool(self._outcomes[0])
 
-    def _run(self, probe: Callable[[], bool]) -> None:
+    def _run(self, check_leader: Callable[[], bool]) -> None:
         try:
-            self._outcomes.append(probe())
+            self._outcomes.append(check_leader())
         except NotLeaderError as error:
             self._outcomes.append(error)
 
@@ -132,7 +132,7 @@ class BrokerLink:
         self.leader = LeaderInfo()
         self.expiry = float("inf")
         """When the link must be replaced or log in again, by `clock.elapsed()`."""
-        self.probe: Callable[[BrokerLink, Deadline], bool] | None = None
+        self.check_leader: Callable[[BrokerLink, Deadline], bool] | None = None
         """On a link to the leader: asks on another link whether this broker still leads (`_confirms`)."""
         self._cutoff = Deadline(None)
         """When the caller's timeout ends the current request."""
@@ -204,14 +204,14 @@ class BrokerLink:
     def _transfer(self, move: Callable[[Any], T], argument: object, deadline: Deadline, silence: float) -> T:
         """Send or receive some bytes, and wait for that as long as the broker leads."""
         end = Deadline(min(silence, deadline.left(), self._cutoff.left()))
-        # A probe's own requests allow a shorter silence, so they do not probe in turn.
-        probe = self.probe if silence >= SILENCE_TIMEOUT else None
-        unconfirmed = Deadline(SILENCE_TIMEOUT if probe else None)
-        next_probe = Deadline(PROBE_SECONDS)
-        running: _RunningProbe | None = None
+        # A check's own requests allow a shorter silence, so they start no further check.
+        check_leader = self.check_leader if silence >= SILENCE_TIMEOUT else None
+        unconfirmed = Deadline(SILENCE_TIMEOUT if check_leader else None)
+        next_check = Deadline(LEADER_CHECK_SECONDS)
+        running: _RunningLeaderCheck | None = None
 
         while True:
-            wait_seconds = min(PROBE_POLL_SECONDS if running else next_probe.left(), unconfirmed.left())
+            wait_seconds = min(LEADER_CHECK_POLL_SECONDS if running else next_check.left(), unconfirmed.left())
             if not wait_seconds:
                 wait_seconds = BACKOFF.initial  # A timeout of 0 would make the socket non-blocking.
             self._socket.settimeout(_seconds(end, wait_seconds))
@@ -229,11 +229,11 @@ class BrokerLink:
             if unconfirmed.passed():
                 raise TimeoutError("timed out")
 
-            if not running and next_probe.passed():
-                next_probe = Deadline(PROBE_SECONDS)
-                if probe and not end.passed():
-                    probe_deadline = Deadline(min(SETUP_TIMEOUT, end.left(), unconfirmed.left()))
-                    running = _RunningProbe(partial(probe, self, probe_deadline))
+            if not running and next_check.passed():
+                next_check = Deadline(LEADER_CHECK_SECONDS)
+                if check_leader and not end.passed():
+                    check_deadline = Deadline(min(SETUP_TIMEOUT, end.left(), unconfirmed.left()))
+                    running = _RunningLeaderCheck(partial(check_leader, self, check_deadline))
 
 
 class ClusterConnection:
@@ -363,9 +363,9 @@ class ClusterConnection:
         return len(self._brokers) > 1
 
     def recent_leader(self) -> LeaderInfo | None:
-        """Return the leader of several brokers, or else None. Every `PROBE_SECONDS`, one caller briefly looks it up."""
+        """Return the leader of several brokers, or None. Every `LEADER_CHECK_SECONDS`, one caller looks it up."""
         if self.is_replicated and self._next_check.passed():
-            self._next_check = Deadline(PROBE_SECONDS)
+            self._next_check = Deadline(LEADER_CHECK_SECONDS)
             calls.within(Deadline(0), self._ask_leader, Deadline(SETUP_TIMEOUT))
         return self.leader if self.is_replicated else None
 
@@ -491,7 +491,7 @@ class ClusterConnection:
             link.close()
             raise
 
-        link.probe = self._confirms
+        link.check_leader = self._confirms
         link.leader = LeaderInfo(report.leader_epoch, report.max_commit_bytes, report.max_request_bytes)
         self.leader = link.leader
         return link

@@ -57,7 +57,7 @@ from kafkalite.network.replication.secret import Secret
 from kafkalite.network.replication.status import peer_problems, request_status
 from kafkalite.network.replication.versions import own_versions
 from kafkalite.network.server.cluster_metadata import Brokers, ForwardedRequest, Replication
-from kafkalite.network.server.http.probe import Probe
+from kafkalite.network.server.http.server_watch import ServerWatch
 from kafkalite.network.server.monitoring import BrokerState
 from kafkalite.network.server.server import Server
 from kafkalite.runtime.log import WARNING, Outage, log, rarely
@@ -170,7 +170,7 @@ class Host:
         """The published end of the store to be replaced; None if there is none, or it cannot be opened."""
         self._got_damage = False
         """Whether the last copy from a leader failed verification."""
-        self._probe = Probe()
+        self._server_watch = ServerWatch()
         self._role = "is starting"
         """What this host does while it has no node."""
 
@@ -179,10 +179,10 @@ class Host:
         node = self._node
         if node is None:
             return BrokerState(
-                self._probe.counters, failure=health.failure(), not_ready_reason=f"this host {self._role}"
+                self._server_watch.counters, failure=health.failure(), not_ready_reason=f"this host {self._role}"
             )
 
-        state = self._probe.state()
+        state = self._server_watch.state()
         leader = node.leader
         if node.changed.is_set() or state.not_ready_reason:
             not_ready_reason = "this host is starting or stopping its server"
@@ -634,7 +634,7 @@ class Host:
         """Run the node and the server, until this host stops or needs another copy; return whether it needs one."""
         with self._listening() as listening:
             etcd_problem = no_problem if self._own_etcd is None else self._own_etcd.problem
-            counters = self._probe.counters
+            counters = self._server_watch.counters
             node = ReplicationNode(engine_of(store), self.name, self.members, etcd, listening, etcd_problem, counters)
             self._node = node
             try:
@@ -650,7 +650,7 @@ class Host:
             finally:
                 self._role = "closes its store"  # `state` reads the role as soon as there is no node.
                 self._node = None
-                self._probe.detach()
+                self._server_watch.detach()
                 node.close()
 
         if node.error is not None:
@@ -690,7 +690,7 @@ class Host:
             tls,
             insecure=self._is_insecure,
             cluster=cluster,
-            on_start=self._probe.attach,
+            on_start=self._server_watch.attach,
         )
         with self._open_port(me.host, me.port, start):
             node.changed.wait()
@@ -707,7 +707,7 @@ def _brokers(node: ReplicationNode) -> Brokers:
         return Brokers(addresses, -1, (), node.epoch, is_isolated)
     leader = host_of(record.leader)
     is_absent = leader == node.name and not node.is_leading
-    in_sync = sorted({ids[host_of(copy)] for copy in record.in_sync})
+    in_sync = sorted({ids[host_of(replica_id)] for replica_id in record.in_sync})
     return Brokers(addresses, -1 if is_absent else ids[leader], in_sync, record.epoch)
 
 

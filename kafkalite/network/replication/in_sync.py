@@ -25,7 +25,7 @@ from kafkalite.storage.journal.segment import JournalEnd
 class FollowerProgress(NamedTuple):
     """A follower's last answer: where its journal ends, and the leader's `round` when it sent the message."""
 
-    copy: str
+    replica_id: str
     position: int
     round: int = 0
 
@@ -52,7 +52,7 @@ class InSync:
     def missing(self, position: int, since_round: int = 0) -> list[str]:
         """Return the replicas that are waited for, and have not acknowledged a position in this round or later."""
         done = {
-            follower.copy
+            follower.replica_id
             for follower in self.followers.values()
             if follower.position >= position and follower.round >= since_round
         }
@@ -73,33 +73,33 @@ class InSync:
         is_leader = self.round_in_etcd >= since_round or self._is_confirmed(0, since_round)
         return is_leader and self.published.position >= self.initial_end.position
 
-    def has_lost_data(self, copy: str, position: int) -> bool:
+    def has_lost_data(self, replica_id: str, position: int) -> bool:
         """Return whether a replica whose journal ends here lacks what it has acknowledged, and needs a new id."""
-        return copy in self.in_sync and position < self.published.position
+        return replica_id in self.in_sync and position < self.published.position
 
     def may_discard(self, host: str, intact: Collection[str]) -> bool:
         """Return whether a host may delete its store before it has a copy. `intact` are the undamaged hosts online."""
         if host in map(host_of, self.waits_for):
             return False
-        intact_in_sync = [copy for copy in self.in_sync if host_of(copy) in intact]
+        intact_in_sync = [replica_id for replica_id in self.in_sync if host_of(replica_id) in intact]
         return len(intact_in_sync) >= MIN_IN_SYNC
 
     def propose(self, caught_up: Collection[str], late: Collection[str]) -> list[str] | None:
         """Return the in-sync replicas to write to etcd; None if nothing has to be written."""
         proposed = list(self.in_sync)
-        for copy, position, _ in self.followers.values():
-            if copy in caught_up and copy not in proposed:
-                self.waits_for.add(copy)
+        for replica_id, position, _ in self.followers.values():
+            if replica_id in caught_up and replica_id not in proposed:
+                self.waits_for.add(replica_id)
                 if position >= max(self.published.position, self.initial_end.position):
-                    proposed.append(copy)
+                    proposed.append(replica_id)
 
         # If too few would remain, this leader may be the one that is cut off, and all should be able to take over.
-        punctual = [copy for copy in proposed if copy not in late]
+        punctual = [replica_id for replica_id in proposed if replica_id not in late]
         if len(punctual) >= MIN_IN_SYNC:
             proposed = punctual
 
         # Only a write ends the wait for a late replica, even if that replica never got into the record.
-        is_held_up = any(copy in late for copy in self.waits_for - set(proposed))
+        is_held_up = any(replica_id in late for replica_id in self.waits_for - set(proposed))
         if is_held_up or proposed != list(self.in_sync):
             return proposed
         return None
@@ -173,39 +173,43 @@ class LeaderWatch:
         """Return whether this host has waited for its leader for longer than the timeout."""
         return now - self._silent_since > timeout
 
-    def is_due(self, copy: str, record: LeadershipRecord, now: float, timeout: float) -> bool:
+    def is_due(self, replica_id: str, record: LeadershipRecord, now: float, timeout: float) -> bool:
         """Return whether a replica should begin a pre-vote."""
         if record.epoch > self.epoch:
             self.expect(record.epoch, now)
         is_dead = self.dead_epoch == record.epoch and not self._is_postponed
-        return copy in record.in_sync and (is_dead or _is_vacant(copy, record) or self.is_silent(now, timeout))
+        return replica_id in record.in_sync and (
+            is_dead or _is_vacant(replica_id, record) or self.is_silent(now, timeout)
+        )
 
-    def wins(self, copy: str, record: LeadershipRecord, answers: Mapping[str, int], now: float) -> bool:
+    def wins(self, replica_id: str, record: LeadershipRecord, answers: Mapping[str, int], now: float) -> bool:
         """Return whether a replica takes over, given the `heard_epoch` of each other host that answered.
 
         Without an answer it could replicate to nobody, so it deposes no other host. A leader that answers only for
         itself gets one more timeout: this host may have been paused, but the leader may also be unable to connect.
         """
-        hearing = {host for host, epoch in answers.items() if epoch >= record.epoch and not _is_vacant(copy, record)}
+        hearing = {
+            host for host, epoch in answers.items() if epoch >= record.epoch and not _is_vacant(replica_id, record)
+        }
         leader_host = host_of(record.leader)
         if hearing == {leader_host} and not self._is_postponed:
             self._silent_since = now
             self._is_postponed = True
             return False
 
-        if not answers and record.leader != copy:
+        if not answers and record.leader != replica_id:
             return False
         return hearing <= {leader_host}
 
 
-def _is_vacant(copy: str, record: LeadershipRecord) -> bool:
+def _is_vacant(replica_id: str, record: LeadershipRecord) -> bool:
     """Return whether the record names this follower as the leader, or a host that was replaced."""
-    return record.leader == copy or record.leader not in record.in_sync
+    return record.leader == replica_id or record.leader not in record.in_sync
 
 
-def after_takeover(copy: str, leader: str, in_sync: Sequence[str]) -> Sequence[str] | None:
+def after_takeover(replica_id: str, leader: str, in_sync: Sequence[str]) -> Sequence[str] | None:
     """Return the in-sync replicas if a replica takes over from `leader`; None if it may not."""
-    if copy not in in_sync:
+    if replica_id not in in_sync:
         return None
-    rest = [name for name in in_sync if name != leader or name == copy]
+    rest = [name for name in in_sync if name != leader or name == replica_id]
     return rest if len(rest) >= MIN_IN_SYNC else in_sync

@@ -171,7 +171,7 @@ class Leader:
         """
         with self.changed:
             in_sync = self.record.in_sync
-            followers = {peer: peer.connection for peer in self.peers if peer.copy in in_sync and peer.is_live}
+            followers = {peer: peer.connection for peer in self.peers if peer.replica_id in in_sync and peer.is_live}
             for size in sizes:
                 answers = self._ask_for_room(followers, size)
                 self.check()
@@ -198,7 +198,7 @@ class Leader:
                 for peer, connection in followers.items()
                 if peer.round < this_round and peer.connection is connection
             ]
-            if self.ended or all(self._is_silent(peer.copy) for peer in awaited):
+            if self.ended or all(self._is_silent(peer.replica_id) for peer in awaited):
                 break
             self.changed.wait(HEARTBEAT_SECONDS)  # a follower may have to clean first
             self._watchdog.record_progress()
@@ -282,14 +282,14 @@ class Leader:
 
     def _is_silent(self, name: str) -> bool:
         """Return whether a replica has neither answered nor made progress for too long."""
-        heard_at = max((peer.heard_at for peer in self.peers if peer.copy == name), default=self._started_at)
+        heard_at = max((peer.heard_at for peer in self.peers if peer.replica_id == name), default=self._started_at)
         return name != self.me and clock.monotonic() - heard_at > REPLICA_TIMEOUT
 
     def _is_lagging(self, name: str) -> bool:
         """Return whether a replica is silent, or still lacks what a live follower has had for too long."""
         cutoff = clock.monotonic() - REPLICA_TIMEOUT
         best = max((peer.acknowledged for peer in self.peers if peer.advanced_at < cutoff < peer.heard_at), default=0)
-        return self._is_silent(name) or any(peer.copy == name and peer.acknowledged < best for peer in self.peers)
+        return self._is_silent(name) or any(peer.replica_id == name and peer.acknowledged < best for peer in self.peers)
 
     def stop(self, why: str) -> None:
         """Step down. Idempotent."""
@@ -306,24 +306,26 @@ class Leader:
 
     def in_sync_now(self) -> list[str]:
         """Return the members of `in_sync` that answer. etcd's record keeps two even if one is dead."""
-        live = {self.me, *(peer.copy for peer in self.peers if peer.is_live)}
+        live = {self.me, *(peer.replica_id for peer in self.peers if peer.is_live)}
         return [name for name in self.record.in_sync if name in live and not self._is_silent(name)]
 
     def online_hosts(self) -> dict[str, bool]:
         """Return this host and those that respond to it, each with whether it is in sync and intact."""
         in_sync = self.in_sync_now()
         others = {
-            peer.member.name: peer.copy in in_sync and not peer.is_damaged for peer in self.peers if peer.is_online
+            peer.member.name: peer.replica_id in in_sync and not peer.is_damaged
+            for peer in self.peers
+            if peer.is_online
         }
         return {host_of(self.me): self.me in in_sync and not self.scrubber.damage, **others}
 
     def reason_to_hand_over(self) -> str:
         """Return why another replica should lead; empty if this one is fine, or no other would do better."""
         in_sync = self.in_sync_now()
-        if self.scrubber.damage and any(peer.copy in in_sync and not peer.is_damaged for peer in self.peers):
+        if self.scrubber.damage and any(peer.replica_id in in_sync and not peer.is_damaged for peer in self.peers):
             return f"its journal is damaged: {self.scrubber.damage}"
 
-        writable = {peer.copy for peer in self.peers if peer.is_live and not peer.state and peer.was_caught_up}
+        writable = {peer.replica_id for peer in self.peers if peer.is_live and not peer.state and peer.was_caught_up}
         if len(writable) >= MIN_IN_SYNC and writable.intersection(in_sync):
             return self._watchdog.problem
         return ""
@@ -336,7 +338,7 @@ class Leader:
     def manage(self, etcd: Etcd) -> None:
         """Bring etcd's record up to date. It contacts etcd at least once a second. Raises `EtcdUnavailableError`."""
         with self.changed:
-            caught_up = [peer.copy for peer in self.peers if peer.is_live and self._has_caught_up(peer)]
+            caught_up = [peer.replica_id for peer in self.peers if peer.is_live and self._has_caught_up(peer)]
             lagging = set(filter(self._is_lagging, self.rules.waits_for))
             proposed = self.rules.propose(caught_up, lagging)
 
@@ -461,8 +463,8 @@ class _Peer:
         self._leader = leader
         self.member = member
         self.connection: ReplicationConnection | None = None
-        self.copy = ""
-        """Its replica id, once known: `host:copy`."""
+        self.replica_id = ""
+        """Its replica id, once known: `host:number`."""
         self.acknowledged = 0
         """The position up to which it has the journal on disk."""
         self.heard_at = self.advanced_at = clock.monotonic()
@@ -581,7 +583,7 @@ class _Peer:
         """Reply to TAIL; return whether the replica can follow from here on."""
         leader = self._leader
         epoch = leader.record.epoch
-        copy = tail["copy"]
+        replica_id = tail["copy"]
         boundaries = [JournalEnd(*boundary) for boundary in tail["boundaries"]]
         if tail.get("got_damage"):
             leader.scrubber.verify_now()
@@ -594,14 +596,14 @@ class _Peer:
         if common is None and boundaries and self._lacks(boundaries[0], tail["published_era"], end):
             connection.send(Message(AHEAD, epoch))
             return False
-        if common is None or not copy or not self._can_continue(common, published):
+        if common is None or not replica_id or not self._can_continue(common, published):
             self._replace(connection, tail)
             return False
-        if leader.rules.has_lost_data(copy, common.position):
+        if leader.rules.has_lost_data(replica_id, common.position):
             connection.send(Message(NEW, epoch))
             return False
 
-        if copy not in leader.record.in_sync and not leader.scrubber.damage:
+        if replica_id not in leader.record.in_sync and not leader.scrubber.damage:
             with contextlib.suppress(StoreBusyError):
                 self._retention.begin(common.position, 0)
         connection.send(Message(START, epoch, published.position, common.position))
@@ -609,7 +611,7 @@ class _Peer:
 
         is_damaged = bool(tail.get("is_damaged"))
         with leader.changed:
-            self.copy = copy
+            self.replica_id = replica_id
             self._announced = 0
             self._record_answer(common.position, end.position, 0)
             self.is_damaged = is_damaged
@@ -733,7 +735,7 @@ class _Peer:
         self.acknowledged = position
         self.round = answered_round
         if self._is_wanted:
-            self._leader.rules.followers[self] = FollowerProgress(self.copy, position, answered_round)
+            self._leader.rules.followers[self] = FollowerProgress(self.replica_id, position, answered_round)
 
     def _check_ack(self, answer: Message, position: int) -> None:
         """Raise `ConnectionError` unless the answer acknowledges `position` in this epoch. Record what it reports."""

@@ -189,7 +189,7 @@ class ReplicationNode:
         return {name: member for name, member in self.members.items() if name != self.name}
 
     @property
-    def copy(self) -> str:
+    def replica_id(self) -> str:
         """This replica's id. A host that lost its disk returns as a new replica."""
         return f"{self.name}:{self.engine.replica.id:x}"
 
@@ -229,7 +229,7 @@ class ReplicationNode:
                 self._session = None
 
     def _end(self, why: str, *, needs_copy: bool) -> None:
-        log().warning("%s: %s", self.copy, why)
+        log().warning("%s: %s", self.replica_id, why)
         self.needs_copy = needs_copy
         self.ended.set()
         self.changed.set()
@@ -255,11 +255,11 @@ class ReplicationNode:
                 self._follow(connection, hello.epoch)
         except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a malformed message
             if self._session is connection:
-                self._probe_leader(leader, epoch)
+                self._check_leader_process(leader, epoch)
         except CorruptRecordError as error:
             self._end(f"the journal does not match the leader's: {error}", needs_copy=True)
         except KafkaliteError as error:
-            rarely.warning("%s cannot follow %s: %s", self.copy, leader, str(error))
+            rarely.warning("%s cannot follow %s: %s", self.replica_id, leader, str(error))
             clock.sleep(POLL_SECONDS)
 
     def _accepts(self, connection: ReplicationConnection, hello: Message) -> bool:
@@ -300,7 +300,7 @@ class ReplicationNode:
 
             self._session = connection
             tail = json_body(
-                copy=self.copy,
+                copy=self.replica_id,
                 boundaries=self._follower.boundaries(),
                 era=self._follower.era,
                 published_era=self.engine.positions().era,
@@ -390,13 +390,13 @@ class ReplicationNode:
             self._follower.append(data.position, data.body)
             self.watchdog.record_progress()
         except CorruptRecordError as error:
-            rarely.warning("%s rejected data that the leader sent: %s", self.copy, str(error))
+            rarely.warning("%s rejected data that the leader sent: %s", self.replica_id, str(error))
             self._got_damage = True
             self.scrubber.verify_now()
         return not self._got_damage
 
-    def _probe_leader(self, leader: str, epoch: int) -> None:
-        """Probe the leader after a lost connection. If its host keeps refusing connections, its process is dead.
+    def _check_leader_process(self, leader: str, epoch: int) -> None:
+        """Check the leader after a lost connection. If its host keeps refusing connections, its process is dead.
 
         This continues until a leader connects or `LEADER_TIMEOUT` applies: the process may stop at any time until then,
         and a port that is being closed resets a connection instead of refusing it.
@@ -450,7 +450,7 @@ class ReplicationNode:
             except CorruptRecordError as error:
                 self._end(f"the journal is damaged: {error}", needs_copy=True)
             except (KafkaliteError, OSError) as error:
-                rarely.warning("%s will not try to lead for a while: %s", self.copy, str(error))
+                rarely.warning("%s will not try to lead for a while: %s", self.replica_id, str(error))
                 self._backoff_until = clock.monotonic() + TAKEOVER_BACKOFF
                 if leader is not None and not leader.ended:
                     leader.stop(str(error))
@@ -505,7 +505,7 @@ class ReplicationNode:
         leader_first = sorted(self.others.values(), key=lambda member: member.name != host_of(record.leader))
         statuses = {member.name: request_status(member, PRE_VOTE_TIMEOUT) for member in leader_first}
         answers = {name: status.get("heard_epoch", 0) for name, status in statuses.items() if status}
-        if self._is_due(record) and self._leader_watch.wins(self.copy, record, answers, clock.monotonic()):
+        if self._is_due(record) and self._leader_watch.wins(self.replica_id, record, answers, clock.monotonic()):
             self._take_over(record, stored, floor)
 
     def _is_due(self, record: LeadershipRecord) -> bool:
@@ -513,7 +513,7 @@ class ReplicationNode:
         with self._role_lock:  # not during a follower step
             now = clock.monotonic()
             watch = self._leader_watch
-            is_due = watch.is_due(self.copy, record, now, LEADER_TIMEOUT) and now >= self._backoff_until
+            is_due = watch.is_due(self.replica_id, record, now, LEADER_TIMEOUT) and now >= self._backoff_until
             is_impaired = self.scrubber.damage or self.watchdog.problem  # it leads only if no healthy replica does
             return is_due and (not is_impaired or watch.is_silent(now, TAKEOVER_BACKOFF))
 
@@ -531,13 +531,15 @@ class ReplicationNode:
             )
         elif self.name == next(iter(self.members)):
             store = self.engine.journal.store_id.hex()
-            record = LeadershipRecord(epoch=self._follower.era, leader="", in_sync=[self.copy], term="", store=store)
+            record = LeadershipRecord(
+                epoch=self._follower.era, leader="", in_sync=[self.replica_id], term="", store=store
+            )
             self._take_over(record, stored, floor=VersionedValue(None, 0))
 
     def _take_over(self, record: LeadershipRecord, stored: VersionedValue, floor: VersionedValue) -> None:
         """Try to lead the epoch after `record`, which etcd has as `stored`. `floor` is a known published position."""
         with self._role_lock:  # this replica acknowledges nothing from here on
-            in_sync = after_takeover(self.copy, record.leader, record.in_sync)
+            in_sync = after_takeover(self.replica_id, record.leader, record.in_sync)
             if in_sync is None or self.ended.is_set() or self.leader is not None or record.epoch < self.epoch:
                 return
             self._leave_session()
@@ -545,13 +547,13 @@ class ReplicationNode:
             if floor.value and not self._has_position(*floor.value):
                 log().error(
                     "%s lacks acknowledged commits, up to journal position %#x: it continues as a new replica",
-                    self.copy,
+                    self.replica_id,
                     floor.value[0],
                 )
                 self.engine.set_replica(new_replica_id(), self.epoch)
                 return
 
-            proposed = record._replace(epoch=record.epoch + 1, leader=self.copy, in_sync=in_sync, term=new_term())
+            proposed = record._replace(epoch=record.epoch + 1, leader=self.replica_id, in_sync=in_sync, term=new_term())
             written = self._replace(stored, proposed)
             if written is None:
                 return
@@ -563,7 +565,7 @@ class ReplicationNode:
             self._follower.begin(proposed.epoch)
             self.leader = Leader(
                 self.engine,
-                me=self.copy,
+                me=self.replica_id,
                 others=self.others,
                 stored=written,
                 end=self._follower.end,
@@ -574,7 +576,7 @@ class ReplicationNode:
             )
             self.record = self.leader.record
             self.engine.committer.leadership = self.leader  # it refuses appends until it is open
-        log().warning("%s takes over in epoch %d", self.copy, proposed.epoch)
+        log().warning("%s takes over in epoch %d", self.replica_id, proposed.epoch)
 
     def _replace(self, stored: VersionedValue, proposed: LeadershipRecord) -> VersionedValue | None:
         """Write the record; return None if another host won, or etcd did not respond in time.
@@ -608,7 +610,7 @@ class ReplicationNode:
             self._counters.record_election(clock.monotonic() - self._elected_at)
             leader.is_open = True
         log().warning(
-            "%s leads epoch %d, with in-sync replicas %s", self.copy, leader.record.epoch, leader.record.in_sync
+            "%s leads epoch %d, with in-sync replicas %s", self.replica_id, leader.record.epoch, leader.record.in_sync
         )
         self.changed.set()
         self._write_leader(self.name)
@@ -655,7 +657,7 @@ class ReplicationNode:
                 connection.send(Message(DATA, body=envelope.body))
                 return connection.receive().body
         except OSError as error:
-            rarely.info("%s could not forward a request to %s: %s", self.copy, leader.name, str(error))
+            rarely.info("%s could not forward a request to %s: %s", self.replica_id, leader.name, str(error))
             return None
 
     def _answer_forwarded(self, connection: ReplicationConnection, greeting: Message) -> None:
@@ -729,7 +731,7 @@ class ReplicationNode:
             return "" if len(leader.in_sync_now()) >= MIN_IN_SYNC else "this leader has too few in-sync replicas"
         if self._etcd_error or self._etcd_problem():
             return "etcd is unavailable"
-        return "" if self.copy in record.in_sync else "this replica is not in sync"
+        return "" if self.replica_id in record.in_sync else "this replica is not in sync"
 
     def status(self) -> dict[str, Any]:
         """Return this host's status."""
@@ -756,7 +758,7 @@ class ReplicationNode:
         return {
             "members": addresses(self.members),
             "versions": own_versions(),
-            "copy": self.copy,
+            "copy": self.replica_id,
             "store": self.engine.journal.store_id.hex(),
             "role": role,
             "epoch": self.epoch,

@@ -18,7 +18,7 @@ EPOCHS_AHEAD: Final = 1 << 20
 
 
 class LeadershipRecord(NamedTuple):
-    """One version of the leadership record. Each member of `in_sync` is a replica id: `host:copy`."""
+    """One version of the leadership record. Each member of `in_sync` is a replica id: `host:number`."""
 
     epoch: int
     leader: str
@@ -54,6 +54,6 @@ class LeadershipRecord(NamedTuple):
             )
 
 
-def host_of(copy: str) -> str:
+def host_of(replica_id: str) -> str:
     """Return the host name in a replica id."""
-    return copy.partition(":")[0]
+    return replica_id.partition(":")[0]

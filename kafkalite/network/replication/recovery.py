@@ -37,7 +37,7 @@ class _Tail(NamedTuple):
     """The epoch in which its last segment was started."""
     end: int
     name: str
-    copy: str
+    replica_id: str
     """The id of its replica."""
 
 
@@ -64,7 +64,7 @@ def recover(members: Mapping[str, ClusterMember], etcd: Etcd, *, force: bool) ->
 
         best = max(tails)
         etcd.put(FLOOR, None)
-        _write(etcd, frozen, leaderless._replace(leader=best.copy, in_sync=[best.copy]))
+        _write(etcd, frozen, leaderless._replace(leader=best.replica_id, in_sync=[best.replica_id]))
     except EtcdUnavailableError as error:
         raise KafkaTimeoutError(f"{error}: start the hosts first, or check --etcd; then try again") from None
     return best.name

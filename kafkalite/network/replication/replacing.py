@@ -65,13 +65,13 @@ def _move(members: Mapping[str, ClusterMember], new: ClusterMember, etcd: Etcd) 
     if record.moved.get(new.name) == [new.host, new.port]:
         return True
 
-    rest = [copy for copy in record.in_sync if host_of(copy) != new.name]
+    rest = [replica_id for replica_id in record.in_sync if host_of(replica_id) != new.name]
     answers = {name: request_status(member) for name, member in members.items() if name != new.name}
     live = []
-    for copy in rest:
-        answer = answers.get(host_of(copy), {})
-        if answer.get("copy") == copy and not answer["is_damaged"]:
-            live.append(copy)
+    for replica_id in rest:
+        answer = answers.get(host_of(replica_id), {})
+        if answer.get("copy") == replica_id and not answer["is_damaged"]:
+            live.append(replica_id)
     if len(live) < MIN_IN_SYNC:
         raise NotEnoughReplicasError(
             f"without {new.name}, the intact in-sync replicas that answer are {', '.join(live) or 'none'}, and "

@@ -60,7 +60,7 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
     epoch = max((answer.get("epoch") or 0 for answer in answers.values()), default=0)
     leaders = (answer for answer in answers.values() if answer.get("role") == "leader" and answer["epoch"] == epoch)
     leader = next(leaders, None)
-    copies = () if leader is None else leader["copies_in_sync"]
+    replica_ids = () if leader is None else leader["copies_in_sync"]
     leader_name = next((name for name, answer in answers.items() if answer is leader), "")
     versions = {name: versions_in(answer) for name, answer in answers.items() if answer}
 
@@ -69,7 +69,7 @@ def summarize(answers: Mapping[str, Mapping[str, Any]]) -> list[HostStatus]:
         role = answer.get("role", "does not answer")
         if role == "leader" and answer is not leader:
             role = "former leader"
-        in_sync = answer.get("copy") in copies and not answer["is_damaged"]
+        in_sync = answer.get("copy") in replica_ids and not answer["is_damaged"]
         mismatch = incompatibility({host: versions[host] for host in (name, leader_name) if host in versions})
 
         if not answer:

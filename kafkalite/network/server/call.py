@@ -93,12 +93,12 @@ class Call(NamedTuple):
             if name:
                 self.check("TOPIC", name)
             raise
-        if topic_id != NO_UUID and not self.allows("TOPIC", topic.name, epoch=topic.epoch):
+        if topic_id != NO_UUID and not self.allows("TOPIC", topic.name, catalog_version=topic.catalog_version):
             raise RefusalError(
                 AUTHORIZATION_ERRORS["TOPIC"],
                 f"{self.client.principal} is not authorized for the topic with id {topic_id.hex()}",
             )
-        self.check("TOPIC", topic.name, epoch=topic.epoch)
+        self.check("TOPIC", topic.name, catalog_version=topic.catalog_version)
         return topic
 
     def partition_code(self, topic: str, partition: int) -> int:
@@ -110,12 +110,16 @@ class Call(NamedTuple):
         return 0
 
     def check(
-        self, kind: ResourceType, name: str = CLUSTER, operation: AclOperation | None = None, epoch: int | None = None
+        self,
+        kind: ResourceType,
+        name: str = CLUSTER,
+        operation: AclOperation | None = None,
+        catalog_version: int | None = None,
     ) -> None:
         """Raise `RefusalError` unless the client is authorized for a resource; see `allows`."""
         if self.injection is not None:
             self.injection.check(kind, name)
-        if self.allows(kind, name, operation, epoch):
+        if self.allows(kind, name, operation, catalog_version):
             return
 
         if operation is None:
@@ -129,13 +133,17 @@ class Call(NamedTuple):
         )
 
     def allows(
-        self, kind: ResourceType, name: str = CLUSTER, operation: AclOperation | None = None, epoch: int | None = None
+        self,
+        kind: ResourceType,
+        name: str = CLUSTER,
+        operation: AclOperation | None = None,
+        catalog_version: int | None = None,
     ) -> bool:
         """Return whether the client may perform an operation on a resource, by default the API's (`permissions`).
 
-        Pass the catalog's `epoch` if it was just read.
+        Pass `catalog_version` if it was just read.
         """
-        rules = self.broker.authorizer.rules(epoch)
+        rules = self.broker.authorizer.rules(catalog_version)
         return rules.is_open or rules.allows(self.client, operation or self.permissions[kind], kind, name)
 
     def may_read(self, topic: str) -> bool:
@@ -158,12 +166,12 @@ class Call(NamedTuple):
                 f"{group_id!r}",
             )
 
-    def authorized_operations(self, kind: ResourceType, name: str = CLUSTER, epoch: int | None = None) -> int:
+    def authorized_operations(self, kind: ResourceType, name: str = CLUSTER, catalog_version: int | None = None) -> int:
         """Return the client's authorized operations on a resource, as Kafka's bit field."""
         return sum(
             1 << OPERATIONS[operation]
             for operation in OPERATIONS_BY_RESOURCE[kind]
-            if self.allows(kind, name, operation, epoch)
+            if self.allows(kind, name, operation, catalog_version)
         )
 
     def charge(self, size: int) -> None:

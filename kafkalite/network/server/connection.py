@@ -93,12 +93,12 @@ class ClientConnection:
             self._stream.drop("kafkalite had an internal error; see the traceback in the log")
         await self._stream.close()
 
-    def end_if_user_is_deleted(self, epoch: int) -> None:
-        """End a deleted user's connection although it sends no request. `epoch` is the catalog's current one."""
+    def end_if_user_is_deleted(self, catalog_version: int) -> None:
+        """End a deleted user's connection although it sends no request."""
         if self._stream.is_ended:
             return
         try:
-            self._authentication.check_user(epoch)
+            self._authentication.check_user(catalog_version)
         except AuthenticationError as error:
             rarely.info("ended a connection from %s: %s", self._authentication.client.host, str(error))
             self._stream.end()  # not `drop`: a user that has deleted itself still gets that response

@@ -24,11 +24,11 @@ from kafkalite.runtime.log import log, rarely
 from kafkalite.system import disk
 from kafkalite.system.descriptors import fill_standard
 
-SWEEP_SECONDS: Final = 1.0
+CHECK_SECONDS: Final = 1.0
 """Seconds between two checks for silent peers and deleted users. Also the pause after a failure to accept a client."""
 SHUTDOWN_SECONDS: Final = 5.0
 """How long `close` waits for in-flight requests."""
-LOGIN_SLOTS: Final = 16
+LOGIN_CONNECTIONS: Final = 16
 """Additional connections for peers that are logging in. Their usernames decide whether they may replace another one."""
 
 
@@ -46,7 +46,7 @@ class SocketListener:
         self._broker = broker
         self._tls = tls
         """Returns the TLS context for a new connection; None without TLS."""
-        self._max_connections = min(broker.settings["max_connections"], descriptors().connections - LOGIN_SLOTS)
+        self._max_connections = min(broker.settings["max_connections"], descriptors().connections - LOGIN_CONNECTIONS)
         if self._max_connections < broker.settings["max_connections"]:
             log().info("%s allows only %s connections", disk.OPEN_FILE_LIMIT, self._max_connections)
         self._buffers = Buffers(broker.settings["socket_request_max_bytes"])
@@ -57,8 +57,8 @@ class SocketListener:
         self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet([listening])
         """All sockets, for `abandon`."""
         self._loop = asyncio.get_running_loop()
-        self._sweep_due = self._loop.time() + SWEEP_SECONDS
-        self._sweeper = self._loop.create_task(self._sweep())
+        self._check_due = self._loop.time() + CHECK_SECONDS
+        self._checker = self._loop.create_task(self._check_connections())
         listening.setblocking(False)
         self._listen()
 
@@ -70,7 +70,7 @@ class SocketListener:
     @property
     def delay_seconds(self) -> float:
         """How late the event loop is with its periodic task. Any thread may read this."""
-        return max(0.0, self._loop.time() - self._sweep_due)
+        return max(0.0, self._loop.time() - self._check_due)
 
     async def close(self) -> None:
         """Stop accepting clients, finish the requests that have arrived, and close all connections."""
@@ -83,7 +83,7 @@ class SocketListener:
             await asyncio.wait(self._streams, timeout=SHUTDOWN_SECONDS)
         for task in self._streams:
             task.cancel()
-        self._sweeper.cancel()
+        self._checker.cancel()
 
     def disconnect(self, reason: str) -> None:
         """Close all connections at once, without responding to their requests."""
@@ -112,7 +112,7 @@ class SocketListener:
         except OSError as error:  # no free descriptor
             rarely.warning("cannot accept a client for now: %s", str(error))
             self._loop.remove_reader(self._socket)
-            self._loop.call_later(SWEEP_SECONDS, self._listen)
+            self._loop.call_later(CHECK_SECONDS, self._listen)
             return
 
         settings = self._broker.settings
@@ -138,7 +138,7 @@ class SocketListener:
         """Return whether a new connection fits, after closing another one if that is necessary and allowed."""
         limit = self._max_connections
         if not stream.is_trusted:
-            limit += LOGIN_SLOTS
+            limit += LOGIN_CONNECTIONS
         if len(self._peers) < limit:
             return True
         if self._replace_unverified():
@@ -221,12 +221,12 @@ class SocketListener:
             cleanup.callback(self._connections.remove, connection)
             await connection.run()
 
-    async def _sweep(self) -> None:
+    async def _check_connections(self) -> None:
         """Drop peers that were silent for too long. Once there is a user, peers without a login are untrusted."""
         while True:
-            await asyncio.sleep(SWEEP_SECONDS)
+            await asyncio.sleep(CHECK_SECONDS)
             self._broker.counters.loop_delay_seconds += self.delay_seconds
-            self._sweep_due = self._loop.time() + SWEEP_SECONDS
+            self._check_due = self._loop.time() + CHECK_SECONDS
             for stream in list(self._streams.values()):
                 if stream.user is None and self._broker.authorizer.had_users:
                     stream.is_trusted = False
@@ -235,10 +235,10 @@ class SocketListener:
             self._end_deleted_users()
 
     def _end_deleted_users(self) -> None:
-        """End the idle connections and long polls of deleted users. If the index is busy, the next sweep does."""
+        """End the idle connections and long polls of deleted users. If the index is busy, the next check does."""
         if not self._broker.authorizer.had_users or not self._broker.can_read():
             return
         with contextlib.suppress(KafkaliteError):  # requests report a store that cannot be read
-            epoch = self._broker.engine.positions().catalog
+            catalog_version = self._broker.engine.positions().catalog
             for connection in self._connections:
-                connection.end_if_user_is_deleted(epoch)
+                connection.end_if_user_is_deleted(catalog_version)

@@ -827,7 +827,7 @@ def _may_changed_logs_expire(transaction: lmdb.Transaction) -> bool:
             return True
         else:
             # Skip the topic's other partitions in this range of log ids.
-            log_range_ends = (first_log + count for first_log, count in topic.extents)
+            log_range_ends = (first_log + count for first_log, count in topic.log_ranges)
             next_log = min(end for end in log_range_ends if end > log_id)
     return True
 

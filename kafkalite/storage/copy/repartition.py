@@ -424,7 +424,7 @@ def _allocate_logs(engine: Engine, old: TopicState, partitions: int, start: int)
     added_start = start if partitions < old.partition_count else old.added_start_offset
     topic_fact = catalog.topic_fact(old.name, [[first_log_id, partitions]], old.overrides, added_start=added_start)
     _, description = topic_fact
-    return TopicState(old.name, description, epoch=-1), topic_fact
+    return TopicState(old.name, description, catalog_version=-1), topic_fact
 
 
 @dataclass(slots=True)

@@ -527,7 +527,7 @@ def log_ids(transaction: lmdb.Transaction) -> set[int]:
             continue
 
         # `next_log` skips the logs that have no batch.
-        for first_log, count in topic.extents:
+        for first_log, count in topic.log_ranges:
             log_id = index.next_log(transaction, index.BATCHES, first_log)
             while log_id and log_id < first_log + count:
                 indexed_logs.add(log_id)

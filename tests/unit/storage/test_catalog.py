@@ -152,12 +152,12 @@ def test_growing_is_one_commit_and_moves_no_partition(engine: Engine) -> None:
     assert after.commits - before.commits == 1
     assert after.batches - before.batches == 1
     assert [topic.log_id(number) for number in range(5)] == [16, 17, 19, 20, 21]
-    assert topic.extents == [[16, 2], [19, 3]]
+    assert topic.log_ranges == [[16, 2], [19, 3]]
     assert topic.settings["retention_ms"] == 7
     assert topic.settings["compression_type"] == "zstd"
     catalog_changes.alter_topic(engine, topic, {}, 6)
-    assert topic.extents == [[16, 2], [19, 4]]
-    assert engine.topic("b").extents == [[18, 1]]
+    assert topic.log_ranges == [[16, 2], [19, 4]]
+    assert engine.topic("b").log_ranges == [[18, 1]]
     assert other.log_ids == range(18, 19)
     assert list(catalog_changes.create_topic(engine, "c", 1, {}).log_ids) == [23]
 
@@ -187,7 +187,7 @@ def test_adding_partitions_fails_when_log_ids_are_exhausted(engine: Engine, monk
     catalog_changes.alter_topic(engine, topic, {}, 5)
     with pytest.raises(UnsupportedError, match=r"log ids .*'a', which needs 1,"):
         catalog_changes.alter_topic(engine, topic, {}, 6)
-    assert engine.topic("a").extents == [[16, 5]]
+    assert engine.topic("a").log_ranges == [[16, 5]]
 
 
 def test_a_deleted_topic_does_not_grow(engine: Engine) -> None:

@@ -37,11 +37,11 @@ from confluent_kafka import ConsumerGroupState, KafkaError, TopicPartition
 
 from kafkalite import model
 from kafkalite.backend import calls
+from kafkalite.backend.partition_order import initial_order
 from kafkalite.backend.protocols import Admin, Backlog, Commit, Fetched, MemberConfig, MemberOffsets, Topics, Writer
 from kafkalite.backend.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES, count_to_take
 from kafkalite.backend.skips import reset_offset
 from kafkalite.backend.topic_state import TopicState
-from kafkalite.backend.turns import first_turns
 from kafkalite.config import INT64_MAX, SETTINGS
 from kafkalite.errors import (
     ConfigError,
@@ -57,7 +57,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.network.client.connection import MIN_TIMEOUT, PROBE_SECONDS
+from kafkalite.network.client.connection import LEADER_CHECK_SECONDS, MIN_TIMEOUT
 from kafkalite.network.client.dead_members import JOINING
 from kafkalite.network.client.failure import client_code, code_of, failure
 from kafkalite.network.client.kafka.cluster import (
@@ -335,7 +335,7 @@ class KafkaMember:
 
         for key, offset in resets.items():
             self._record_start(key, offset)
-        backlogged = [key for key in first_turns(starts) if starts[key] < bounds[key][1]]
+        backlogged = [key for key in initial_order(starts) if starts[key] < bounds[key][1]]
         if len(backlogged) > 1 and not self.owned:
             self._first_turn = _FirstTurn(
                 backlogged[0], Deadline(FIRST_TURN_PAUSE_SECONDS), Deadline(FIRST_TURN_SECONDS)
@@ -1062,7 +1062,7 @@ class KafkaMember:
         partitions = [TopicPartition(*key) for key in keys]
         deadline = Deadline(min(timeout, calls.allowance()))
         # A replicated store may have a new leader, which the library has to be told about between short attempts.
-        limit = PROBE_SECONDS if self._cluster.server and self._cluster.server.is_replicated else timeout
+        limit = LEADER_CHECK_SECONDS if self._cluster.server and self._cluster.server.is_replicated else timeout
 
         results: list[TopicPartition] = []
         while partitions and not results:

@@ -1,7 +1,7 @@
 """The topics of any Kafka cluster, through its admin API.
 
-A topic's state is a `TopicState` like a store's, so records and settings are validated in the same way. Its `epoch` is
-the time of the lookup, in seconds.
+A topic's state is a `TopicState` like a store's, so records and settings are validated in the same way. Its
+`catalog_version` is the time of the lookup, in seconds.
 """
 
 from collections.abc import Mapping, Sequence
@@ -48,11 +48,11 @@ class RemoteTopicStates:
 
     def keep(self, topic: TopicState) -> TopicState:
         """Update the known state of a topic that was just looked up, and return that."""
-        topic.epoch = int(clock.monotonic())
+        topic.catalog_version = int(clock.monotonic())
         return self._states.keep(topic)
 
     def is_old(self, topic: TopicState) -> bool:
-        return clock.monotonic() - topic.epoch > self._max_age_seconds
+        return clock.monotonic() - topic.catalog_version > self._max_age_seconds
 
 
 class KafkaTopics:

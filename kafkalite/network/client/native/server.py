@@ -56,7 +56,7 @@ class ServerTopics:
 
     def current(self, topic: TopicState) -> TopicState:
         refreshed = extensions.refresh(self._connection, topic)
-        refreshed.epoch = int(clock.monotonic())  # A remote topic's epoch is the time of its last refresh.
+        refreshed.catalog_version = int(clock.monotonic())  # For a remote topic, the time of its last refresh.
         return topic
 
     def recent(self, topic: TopicState) -> TopicState:

@@ -105,7 +105,7 @@ def _described(call: Call, topic: TopicState) -> TopicDescription:
         topic.topic_id,
         topic.created_ms,
         topic.is_unchosen,
-        topic.extents,
+        topic.log_ranges,
         settings,
         topic.added_start_offset,
     )
@@ -173,8 +173,8 @@ def _public(call: Call, topic: TopicState) -> Topic[Any, Any]:
 
 
 def _topic_names(call: Call) -> list[str]:
-    epoch = call.broker.engine.positions().catalog
-    return [name for name in call.broker.topics.names() if call.allows("TOPIC", name, epoch=epoch)]
+    catalog_version = call.broker.engine.positions().catalog
+    return [name for name in call.broker.topics.names() if call.allows("TOPIC", name, catalog_version=catalog_version)]
 
 
 def _create_topic(call: Call, name: str, partitions: int | None, settings: Mapping[str, Any]) -> TopicState:
@@ -274,12 +274,12 @@ def _policy(call: Call, known_epoch: int) -> AccessPolicy:
     """Return whether clients must log in, and the ACLs. These are omitted if the catalog is at `known_epoch`."""
 
     def read(snapshot: Snapshot) -> AccessPolicy:
-        epoch = snapshot.positions.catalog
+        catalog_version = snapshot.positions.catalog
         requires_login = call.broker.authorizer.had_users or bool(first_credentials(snapshot, 1))
-        if epoch == known_epoch:
-            return AccessPolicy(epoch, requires_login, ())
+        if catalog_version == known_epoch:
+            return AccessPolicy(catalog_version, requires_login, ())
         acls = None if restriction(snapshot) is None else list(read_acls(snapshot))
-        return AccessPolicy(epoch, requires_login, acls)
+        return AccessPolicy(catalog_version, requires_login, acls)
 
     return call.broker.engine.read(read)
 

@@ -46,8 +46,8 @@ async def consumer_group_heartbeat(
     call.broker.check_is_coordinator()
 
     rules = call.broker.authorizer.rules()
-    allows = partial(call.allows, "TOPIC", epoch=rules.epoch)
-    access = None if rules.is_open else TopicAccess(rules.epoch, allows, (call.client, rules.restriction))
+    allows = partial(call.allows, "TOPIC", catalog_version=rules.catalog_version)
+    access = None if rules.is_open else TopicAccess(rules.catalog_version, allows, (call.client, rules.restriction))
     coordinator = call.broker.coordinator
     outcome = await coordinator.run(
         lambda _: coordinator.migration.heartbeat(request, call.client_id, call.client_host, access, call.stream)

@@ -125,12 +125,16 @@ def _topics(
     def operations(topic: TopicState) -> int:
         if not request.include_topic_authorized_operations:
             return OPERATIONS_OMITTED
-        return call.authorized_operations("TOPIC", topic.name, topic.epoch)
+        return call.authorized_operations("TOPIC", topic.name, topic.catalog_version)
 
     named = request.topics
     # Version 0 has no null array, and asks for all topics with an empty one.
     if named is None or (not named and not call.version):
-        allowed = [topic for topic in call.broker.topics.all() if call.allows("TOPIC", topic.name, epoch=topic.epoch)]
+        allowed = [
+            topic
+            for topic in call.broker.topics.all()
+            if call.allows("TOPIC", topic.name, catalog_version=topic.catalog_version)
+        ]
         if call.injection is None and sum(topic.partition_count for topic in allowed) <= MAX_LISTED_PARTITIONS:
             return [_described(topic, brokers, operations(topic)) for topic in allowed]
         # The loop below applies the limit on partitions, and a test's faults (`injection`), to each topic.

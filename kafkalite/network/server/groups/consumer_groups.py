@@ -78,7 +78,7 @@ RECONNECT_MS: Final = 3000
 class TopicAccess(NamedTuple):
     """The topics that a client may describe, as of a catalog epoch."""
 
-    epoch: int
+    catalog_version: int
     allows: Callable[[str], bool]
     version: object
     """While this stays equal, `allows` gives the same answers."""
@@ -545,7 +545,7 @@ class ConsumerGroups:
             epoch = self._engine.positions().catalog
             access_version = None
         else:
-            epoch = access.epoch
+            epoch = access.catalog_version
             access_version = access.version
 
         match = client.match

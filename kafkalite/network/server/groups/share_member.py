@@ -152,7 +152,7 @@ class ServedMember:
         `owner` is its id in the store. A `ConfigError` means that the group has members of another type.
         """
         engine = self._engine
-        leftovers.sweep_once(engine)
+        leftovers.remove_once(engine)
         file = self._file or engine.member_files.create(new_name())
         owner = f"{self.member_id}-{file.name}"  # see `client_member_id`
         try:
@@ -255,7 +255,7 @@ class ServedMember:
             self._watched = keys
 
         self._state.next_turn()
-        keys = self._engine.read(self._state.active)
+        keys = self._engine.read(self._state.unfinished_partitions)
         ends = self.ends(keys)
         scan = self._engine.read(self._state.scan_partitions, keys, ends)
         taken: dict[PartitionId, AcquiredPartition] = {}
@@ -294,7 +294,7 @@ class ServedMember:
 
     def has_work(self, acquisition: Acquisition, max_partitions: int) -> bool | None:
         """Return whether `take` would find more than it did, or None if more than `max_partitions` need a lookup."""
-        keys = [key for key in self._engine.read(self._state.active) if key not in acquisition.blocked]
+        keys = [key for key in self._engine.read(self._state.unfinished_partitions) if key not in acquisition.blocked]
         if len(keys) > max_partitions:
             return None
         scan = self._engine.read(self._state.scan_partitions, keys, self.ends(keys))

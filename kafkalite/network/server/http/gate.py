@@ -57,7 +57,7 @@ class _RemoteGate:
         self._super_users = parse_super_users(super_users)
         policy = access.policy()
         self._had_users = policy.requires_login
-        self._known = policy, Rules(policy.epoch, policy.acls, self._super_users)
+        self._known = policy, Rules(policy.catalog_version, policy.acls, self._super_users)
         """The last policy that had the ACLs, and its rules. One attribute, so that threads replace both at once."""
 
     def requires_login(self) -> bool:
@@ -67,12 +67,12 @@ class _RemoteGate:
 
     def rules(self) -> Rules:
         known_policy, rules = self._known
-        # The leader omits the ACLs if its epoch, which changes with users and ACLs, is still this one.
-        policy = self._access.policy(known_policy.epoch)
+        # The leader omits the ACLs if its catalog version, which changes with users and ACLs, is still this one.
+        policy = self._access.policy(known_policy.catalog_version)
         if policy.requires_login:
             self._had_users = True
-        if policy.epoch != known_policy.epoch:
-            rules = Rules(policy.epoch, policy.acls, self._super_users)
+        if policy.catalog_version != known_policy.catalog_version:
+            rules = Rules(policy.catalog_version, policy.acls, self._super_users)
             self._known = policy, rules
         return rules
 

@@ -107,7 +107,7 @@ class HttpServer(ThreadingHTTPServer):
         self._hashing = threading.Lock()
         self._key = disk.random_bytes(32)
         self._passwords: dict[bytes, int] = {}
-        """Digests of correct names and passwords, with the catalog epoch at which they were checked."""
+        """Digests of correct names and passwords, with the catalog version at which they were checked."""
         self._thread = threading.Thread(target=self.serve_forever, name="kafkalite-http", daemon=True)
 
     def start(self) -> None:
@@ -175,8 +175,8 @@ class HttpServer(ThreadingHTTPServer):
     def is_password(self, gate: Gate, name: str, password: str, connection: Any) -> bool:
         """Return whether a user has this password, or False if the connection is replaced before its turn."""
         digest = hmac.digest(self._key, f"{name}:{password}".encode(), "sha256")
-        epoch = gate.rules().epoch
-        if self._passwords.get(digest) == epoch:
+        catalog_version = gate.rules().catalog_version
+        if self._passwords.get(digest) == catalog_version:
             return True
 
         while not self._hashing.acquire(timeout=POLL_SECONDS):
@@ -187,7 +187,7 @@ class HttpServer(ThreadingHTTPServer):
             if is_correct:
                 if len(self._passwords) >= MAX_PASSWORDS:
                     self._passwords.clear()
-                self._passwords[digest] = epoch
+                self._passwords[digest] = catalog_version
             return is_correct
         finally:
             self._hashing.release()

@@ -9,7 +9,7 @@ in two, but the following ones are already on their way. Two things must hold fo
   take a new epoch and resend everything, including a batch that was appended but not acknowledged.
 
 So the server remembers, for each producer and partition, the earliest batch that it has received and not appended.
-That batch is a *gap*.
+That batch is a *sequence gap*.
 """
 
 import threading
@@ -21,9 +21,9 @@ from kafkalite.formats.records.envelope import FIELDS, HEADER_SIZE, MAGIC_V2, PR
 from kafkalite.storage.index.producers import SEQUENCE_LIMIT, next_sequence
 from kafkalite.system import clock
 
-MAX_GAPS: Final = 50_000
+MAX_SEQUENCE_GAPS: Final = 50_000
 """Beyond this many, the oldest gap is forgotten."""
-GAP_SECONDS: Final = 300.0
+SEQUENCE_GAP_SECONDS: Final = 300.0
 """How long a gap is remembered after its last batch. The client may have filled it through another broker."""
 MAGIC_AT: Final = 16
 RETRIED_CODES: Final = frozenset({3, 6, 7, 19, 56})
@@ -49,7 +49,7 @@ class Sequenced(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Gap:
+class _SequenceGap:
     """A batch that is not appended yet. `retriable` is the type and message of its error, if that is retriable."""
 
     epoch: int
@@ -67,7 +67,7 @@ class ProducerOrder:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._gaps: dict[tuple[str, int, int, str], _Gap] = {}
+        self._gaps: dict[tuple[str, int, int, str], _SequenceGap] = {}
         """In the order in which they expire."""
 
     def receive(self, batch: Sequenced) -> bool:
@@ -91,16 +91,16 @@ class ProducerOrder:
                 return error_class(f"an earlier batch of this producer was refused: {message}")
             return error
 
-    def _gap_up_to(self, batch: Sequenced) -> _Gap:
+    def _gap_up_to(self, batch: Sequenced) -> _SequenceGap:
         """Return the gap that precedes a batch. If there is none, the batch itself becomes the gap."""
         gaps = self._gaps
         now = clock.monotonic()
-        while gaps and (len(gaps) >= MAX_GAPS or next(iter(gaps.values())).expires <= now):
+        while gaps and (len(gaps) >= MAX_SEQUENCE_GAPS or next(iter(gaps.values())).expires <= now):
             del gaps[next(iter(gaps))]
 
         gap = gaps.pop(batch.stream, None)
         if gap is None or not gap.precedes(batch):
-            gap = _Gap(batch.epoch, batch.sequence, now)
-        gap.expires = now + GAP_SECONDS
+            gap = _SequenceGap(batch.epoch, batch.sequence, now)
+        gap.expires = now + SEQUENCE_GAP_SECONDS
         gaps[batch.stream] = gap
         return gap

@@ -8,7 +8,7 @@ timing reveal whether a user exists: an unknown name gets a *decoy*, a credentia
 SaslHandshake 0, the messages are *bare*: they have no request header.
 
 With `connections_max_reauth_ms` a login expires. Clients then log in again, on the same connection (KIP-368).
-Unlike in Kafka, a login also ends when its user is deleted: each request checks that, and so does the listener's sweep.
+Unlike in Kafka, a login also ends when its user is deleted: each request checks that, and so does the listener.
 """
 
 import base64
@@ -61,8 +61,8 @@ class Authentication:
         """The user of the login in progress. It is read before the credentials, so it is never newer than they are."""
         self.login: Login | None = None
         """The user of the last successful login."""
-        self._checked_epoch = -1
-        """The catalog's epoch when that user was last known to exist."""
+        self._checked_version = -1
+        """The catalog's version when that user was last known to exist."""
         self._salt = b""
         self.lifetime_ms = 0
         """The lifetime of the client's last login, or 0 if it does not expire or there was none."""
@@ -82,11 +82,11 @@ class Authentication:
                 f"it sent {what} before it logged in: set sasl.username and sasl.password in the client"
             )
 
-    def check_user(self, epoch: int) -> None:
-        """Raise `AuthenticationError` if the client's user was deleted. `epoch` is the catalog's current one."""
-        if self.login is not None and epoch != self._checked_epoch:
+    def check_user(self, catalog_version: int) -> None:
+        """Raise `AuthenticationError` if the client's user was deleted."""
+        if self.login is not None and catalog_version != self._checked_version:
             self._broker.engine.read(users.check_login, self.login)
-            self._checked_epoch = epoch
+            self._checked_version = catalog_version
 
     async def is_offered(self) -> bool:
         """Return whether clients can log in. Without users, the server is like Kafka's listener without SASL."""

@@ -6,7 +6,7 @@ Initially every client may do everything. Once there is an ACL, a client may do 
 Persistent queries run with the permissions of their runner, so whoever can write their definitions can read and write
 every topic. WRITE on that topic therefore also needs ALTER on the cluster, with which a user could grant that anyway.
 
-An ACL or a quota takes effect when it is committed, by any process. Each change of the catalog increments its epoch,
+An ACL or a quota takes effect when it is committed, by any process. Each change of the catalog increments its version,
 which the server compares with that of its cached rules. It reloads the ACLs only if they changed.
 """
 
@@ -52,12 +52,16 @@ class ClientIdentity(NamedTuple):
 
 
 class Rules:
-    """The ACLs and quotas of one epoch. If `acls` is None, everything is allowed."""
+    """The ACLs and quotas of one catalog version. If `acls` is None, everything is allowed."""
 
     def __init__(
-        self, epoch: int, acls: Iterable[Acl] | None, super_users: Iterable[str] = (), restriction: bytes | None = b""
+        self,
+        catalog_version: int,
+        acls: Iterable[Acl] | None,
+        super_users: Iterable[str] = (),
+        restriction: bytes | None = b"",
     ) -> None:
-        self.epoch = epoch
+        self.catalog_version = catalog_version
         self.quotas: Quotas = {}
         self.is_open = acls is None
         self.restriction = restriction
@@ -74,10 +78,10 @@ class Rules:
         self._super_users = frozenset(super_users)
         self._cached_allows = lru_cache(MAX_CACHED_DECISIONS)(self._allows)
 
-    def at(self, epoch: int, quotas: Quotas) -> "Rules":
-        """Return the same ACLs at a later epoch."""
+    def at(self, catalog_version: int, quotas: Quotas) -> "Rules":
+        """Return the same ACLs at a later catalog version."""
         rules = copy(self)
-        rules.epoch = epoch
+        rules.catalog_version = catalog_version
         rules.quotas = quotas
         return rules
 
@@ -129,25 +133,25 @@ class Authorizer:
         """The most recently loaded rules."""
         self.rules()  # load them before any client is waiting
 
-    def rules(self, epoch: int | None = None) -> Rules:
-        """Return the current rules. Pass the catalog's epoch if it was just read, which saves a lookup."""
-        if epoch is None:
-            epoch = self._engine.positions().catalog
+    def rules(self, catalog_version: int | None = None) -> Rules:
+        """Return the current rules. Pass the catalog's version if it was just read, which saves a lookup."""
+        if catalog_version is None:
+            catalog_version = self._engine.positions().catalog
         known = self.known  # another thread may replace it, even with an older one
-        if epoch != known.epoch:
+        if catalog_version != known.catalog_version:
             known = self.known = self._engine.read(lambda snapshot: self._reload(snapshot, known))
         return known
 
     def _reload(self, snapshot: Snapshot, known: Rules) -> Rules:
         """Return the rules as of a snapshot. The ACLs of `known` are reused unless they have changed."""
-        epoch = snapshot.positions.catalog
+        catalog_version = snapshot.positions.catalog
         current_restriction = restriction(snapshot)
         if first_credentials(snapshot, 1):
             self.had_users = True
         if current_restriction != known.restriction:
             acls = None if current_restriction is None else read_acls(snapshot)
-            known = Rules(epoch, acls, self._super_users, current_restriction)
-        return known.at(epoch, read_quotas(snapshot))
+            known = Rules(catalog_version, acls, self._super_users, current_restriction)
+        return known.at(catalog_version, read_quotas(snapshot))
 
     def requires_login(self) -> bool:
         """Return whether peers must log in. That is true once any process has committed the first user."""

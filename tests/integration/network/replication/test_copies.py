@@ -46,10 +46,10 @@ def healthy(hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ho
     return hosts
 
 
-def wait_until_replaced(hosts: Hosts, name: str, copy: str) -> None:
+def wait_until_replaced(hosts: Hosts, name: str, replica_id: str) -> None:
     def is_replaced() -> bool:
         node = hosts._running[name][0]._node
-        return node is not None and node.copy != copy and not hosts.problems()
+        return node is not None and node.replica_id != replica_id and not hosts.problems()
 
     until(is_replaced)
 
@@ -63,18 +63,18 @@ def test_a_damaged_replica_is_replaced(
     """Its index is intact, so nothing but the scrubber reads the damaged frame."""
     monkeypatch.setattr(node_module, "LEADER_TIMEOUT", 3.0)
     expected = healthy.values(name)
-    copy = healthy.node(name).copy
+    replica_id = healthy.node(name).replica_id
     healthy.stop("" if is_running else name)
     flip(tmp_path / name, mark)
     healthy.start("" if is_running else name)
-    wait_until_replaced(healthy, name, copy)
+    wait_until_replaced(healthy, name, replica_id)
     assert healthy.values(name) == expected
 
 
 @pytest.mark.parametrize("damage", ["last segment", "superblock", "old segment and index"])
 def test_a_replica_that_cannot_be_opened_is_replaced(healthy: Hosts, tmp_path: Path, damage: str) -> None:
     expected = healthy.values("c")
-    copy = healthy.node("c").copy
+    replica_id = healthy.node("c").replica_id
     path = tmp_path / "c"
     healthy.stop("c")
     if damage == "last segment":
@@ -86,7 +86,7 @@ def test_a_replica_that_cannot_be_opened_is_replaced(healthy: Hosts, tmp_path: P
         flip(path, MARKS[0])
         (path / "index").unlink()
     healthy.start("c")
-    wait_until_replaced(healthy, "c", copy)
+    wait_until_replaced(healthy, "c", replica_id)
     assert healthy.values("c") == expected
     assert damage == "last segment" or file_with(tmp_path / "c-damaged", MARKS[2])
 
@@ -133,11 +133,11 @@ def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatc
         adopt(*arguments)
 
     monkeypatch.setattr(opening, "adopt", adopt_late)
-    copy = healthy.node("c").copy
+    replica_id = healthy.node("c").replica_id
     healthy.stop("c")
     shutil.rmtree(tmp_path / "c")
     healthy.start("c")
-    wait_until_replaced(healthy, "c", copy)
+    wait_until_replaced(healthy, "c", replica_id)
     assert len(copies) == 1
 
 
@@ -148,7 +148,7 @@ def test_a_replica_whose_next_commits_were_freed_is_replaced(healthy: Hosts, tmp
         topic.append(random.randbytes(3 * segment.FIRST_SIZE))  # the next segment is twice as large
         end = healthy.node("a").status()["published"]
         until(lambda: healthy.node("c").status()["published"] == end)
-        copy = healthy.node("c").copy
+        replica_id = healthy.node("c").replica_id
         healthy.stop("c")
         until(lambda: len(healthy.node("a").status()["copies_in_sync"]) == len(healthy.node("a").record.in_sync))
         for size in (100, 3 * segment.FIRST_SIZE, 7 * segment.FIRST_SIZE):
@@ -156,7 +156,7 @@ def test_a_replica_whose_next_commits_were_freed_is_replaced(healthy: Hosts, tmp
         topic.delete_records({0: topic.end_offsets()[0]})
         cleaner_of(engine_of(store)).clean()
     healthy.start("c")
-    wait_until_replaced(healthy, "c", copy)
+    wait_until_replaced(healthy, "c", replica_id)
 
 
 def lose_etcd(hosts: Hosts) -> None:
@@ -273,7 +273,7 @@ def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
         until(lambda: len(first.record.in_sync) == 2)
         monkeypatch.setattr(leader._Peer, "_connect", lambda peer: peer.member.name == "b" or connect(peer))
         first.peers[0].disconnect()
-        until(lambda: first._is_silent(second.copy))
+        until(lambda: first._is_silent(second.replica_id))
         second._leader_watch.dead_epoch = second.epoch
         assert all(pre_votes.acquire(timeout=60) for _ in range(3))
         assert first.ended == ""
@@ -289,7 +289,7 @@ def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool
 ) -> None:
     free_bytes = disk.free_bytes
-    copy = healthy.node("c").copy
+    replica_id = healthy.node("c").replica_id
     expected = healthy.values("c")
 
     def free(path: Path) -> int:
@@ -306,7 +306,7 @@ def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync
     until(lambda: "two intact replicas" in healthy.problems()["c"])
     assert file_with(tmp_path / "c", MARKS[2])
     healthy.start("b")
-    wait_until_replaced(healthy, "c", copy)
+    wait_until_replaced(healthy, "c", replica_id)
     assert healthy.values("c") == expected
     assert not list(tmp_path.glob("c-*"))
 
@@ -334,11 +334,11 @@ def test_a_new_connection_of_the_leader_ends_a_copy_that_has_stalled(
 
     monkeypatch.setattr(copying, "send", stall_once)
     monkeypatch.setattr(copying, "TIMEOUT", 3600.0)
-    copy = healthy.node("c").copy
+    replica_id = healthy.node("c").replica_id
     healthy.stop("c")
     shutil.rmtree(tmp_path / "c")
     healthy.start("c")
-    wait_until_replaced(healthy, "c", copy)
+    wait_until_replaced(healthy, "c", replica_id)
     stalled[0].close()
 
 

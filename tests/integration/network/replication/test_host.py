@@ -310,7 +310,7 @@ def test_a_copy_that_does_not_fit_is_replaced(hosts: Hosts) -> None:
 
     def is_replaced() -> bool:
         status = request_cluster_status(f"127.0.0.1:{hosts.ports['a']}")["c"]
-        return status.get("role") == "follower" and status["copy"] != node.copy
+        return status.get("role") == "follower" and status["copy"] != node.replica_id
 
     until(is_replaced)
 

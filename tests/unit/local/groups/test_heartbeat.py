@@ -96,10 +96,10 @@ def test_heartbeat_thread_announces_topics_without_raising_the_epoch(tmp_path: P
         assert group.poll(timeout=0) == []
         member = membership(group)
         epochs = member.page.epochs
-        epoch = epochs[member.slot]
+        epoch = epochs[member.epoch_cell]
         store.topic("two")
         until(member.has_changed, "the background thread to tell")
-        assert epochs[member.slot] == epoch
+        assert epochs[member.epoch_cell] == epoch
         while member.has_changed():
             assert group.poll(timeout=0) == []
         assert group.assignment == [TopicPartition(name, 0) for name in ("one", "two")]
@@ -148,7 +148,7 @@ def member_of(group: Group) -> Membership:
 def raise_epoch(group: Group, to: int) -> None:
     """As a step of the group does."""
     member = member_of(group)
-    member.page.epochs[member.slot] = to
+    member.page.epochs[member.epoch_cell] = to
 
 
 def last_transaction(store: Store) -> int:
@@ -187,7 +187,7 @@ def test_an_epoch_is_never_raised_to_what_it_was(pair: tuple[Store, Group, Group
     pending = last_transaction(store) + 5
     raise_epoch(stays, pending)
     other.close()
-    assert member_of(stays).page.epochs[member_of(stays).slot] > pending
+    assert member_of(stays).page.epochs[member_of(stays).epoch_cell] > pending
 
 
 def test_heartbeat_thread_computes_the_target_if_the_leaving_member_did_not(

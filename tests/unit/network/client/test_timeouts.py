@@ -418,7 +418,7 @@ def test_a_probe_does_not_delay_a_response(server: kafkalite.Server, monkeypatch
             probing.wait(PATIENCE)
         return compact(store, purge=purge)
 
-    monkeypatch.setattr(connection, "PROBE_SECONDS", 0.01)
+    monkeypatch.setattr(connection, "LEADER_CHECK_SECONDS", 0.01)
     monkeypatch.setattr(connection.ClusterConnection, "_confirms", hanging)
     monkeypatch.setattr(kafkalite.Store, "compact", slow)
 
@@ -437,9 +437,9 @@ def test_a_probe_that_finds_another_leader_ends_the_wait() -> None:
 
     near, far = socket.socketpair()
     with near, far, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(connection, "PROBE_SECONDS", 0.01)
+        patch.setattr(connection, "LEADER_CHECK_SECONDS", 0.01)
         link = connection.BrokerLink(("localhost", 9092), near, "client")
-        link.probe = deposed
+        link.check_leader = deposed
 
         with pytest.raises(NotLeaderError):
             link.call(API_VERSIONS, ApiVersionsRequest(), Deadline(PATIENCE))
@@ -464,7 +464,7 @@ def test_a_long_request_lasts_while_its_server_responds(
             assert all(probes.acquire(timeout=PATIENCE) for _ in range(30))  # longer than SILENCE_TIMEOUT
         return compact(store, purge=purge)
 
-    monkeypatch.setattr(connection, "PROBE_SECONDS", 0.2)
+    monkeypatch.setattr(connection, "LEADER_CHECK_SECONDS", 0.2)
     monkeypatch.setattr(connection, "SILENCE_TIMEOUT", connection.SETUP_TIMEOUT + 0.1)
     monkeypatch.setattr(connection.ClusterConnection, "_confirms", counted)
     monkeypatch.setattr(kafkalite.Store, "compact", slow)

@@ -2,7 +2,7 @@
 
 Requests to etcd arrive late, twice or never, and their answers are lost. Hosts restart, lose their disks or are set
 back to an older copy. etcd loses its data, and `recover` lets the hosts continue. After each step two things must hold:
-every copy that etcd names as in sync has all that was published, and what was published never changes.
+every replica that etcd names as in sync has all that was published, and what was published never changes.
 
 An operator can break both with `recover --force`. Even then, no host loses what it has published (rule 7). And once an
 isolated leader's timeout has passed, it no longer answers as leader (rule 8).
@@ -32,8 +32,8 @@ MIN_IN_SYNC = 2
 MAX_MACHINES = 5
 SCENARIOS = ("", "founding", "", "force", "", "isolation", "replacement")
 """What may happen in a world besides the usual failures. Together, these would leave too few commits."""
-Copy = str
-"""A host's number, a colon, and a random name of its copy."""
+ReplicaId = str
+"""A host's number, a colon, and a random name of its replica."""
 
 
 @dataclass(frozen=True)
@@ -41,9 +41,9 @@ class Record:
     """What etcd holds."""
 
     epoch: int
-    leader: Copy
+    leader: ReplicaId
     term: float
-    in_sync: frozenset[Copy]
+    in_sync: frozenset[ReplicaId]
     nonce: float = 0
     machines: tuple[int, ...] = (0, 1, 2)
     """The numbers of the current hosts: their addresses."""
@@ -52,7 +52,7 @@ class Record:
 @dataclass
 class Host:
     number: int
-    copy: Copy
+    replica_id: ReplicaId
     log: list[Any] = field(default_factory=lambda: ["start"])
     epoch: int = 0
     """The highest that it has promised to take part in."""
@@ -70,8 +70,8 @@ class Host:
     record: Record | None = None
     revision: int = 0
     rules: InSync = field(default_factory=lambda: InSync("", (), JournalEnd(0, 0), JournalEnd(0, 0)))
-    sessions: dict[int, tuple[float, Copy]] = field(default_factory=dict)
-    """As a leader: the connection to each other host, and its copy."""
+    sessions: dict[int, tuple[float, ReplicaId]] = field(default_factory=dict)
+    """As a leader: the connection to each other host, and its replica."""
     reads: list[tuple[int, int]] = field(default_factory=list)
     """As a leader: the round of each unanswered read, and how much was published when it began."""
 
@@ -91,7 +91,7 @@ class World:
         self.scenario = scenario
 
         self.hosts = [Host(number, f"{number}:0", term=draw.random()) for number in range(3)]
-        members = draw.sample([host.copy for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
+        members = draw.sample([host.replica_id for host in self.hosts], draw.randint(MIN_IN_SYNC, 3))
         self.record = Record(0, "", 0, frozenset(members))
 
         self.revision = 1
@@ -100,7 +100,7 @@ class World:
         self.acks: list[tuple[int, int, float, int, int]] = []
         self.published: list[Any] = ["start"]
         self.appended = 0
-        self.tails: dict[int, tuple[int, int, Copy]] = {}
+        self.tails: dict[int, tuple[int, int, ReplicaId]] = {}
         """While etcd has no data: the epoch and the length of the journal, of each host that knows of the recovery."""
 
         self.calm = draw.choice((0.04, 0.2, 1))
@@ -108,7 +108,7 @@ class World:
         self.etcd_losses = draw.choice((0, 0, 4))
         """How often etcd loses its data."""
         self.is_forced = False
-        """Whether an operator has let a copy lead that may lack records."""
+        """Whether an operator has let a replica lead that may lack records."""
         self.has_lost_disks = False
 
         if scenario == "replacement":
@@ -136,7 +136,7 @@ class World:
     def check(self) -> None:
         for replica in self.hosts:
             assert len(replica.log) >= replica.published, "a copy lost what it had published"
-            if replica.copy in self.record.in_sync and not self.is_forced:
+            if replica.replica_id in self.record.in_sync and not self.is_forced:
                 assert replica.log[: len(self.published)] == self.published, "in sync, and lacks what was published"
         if self.scenario == "replacement" and not self.has_lost_disks:
             logs = [self.hosts[number].log[: len(self.published)] for number in self.record.machines]
@@ -183,7 +183,7 @@ class World:
                 host.sessions = {}
                 host.reads = []
                 host.log.append((record.epoch, "begins"))
-                host.rules = InSync(host.copy, (), JournalEnd(len(host.log), 0), JournalEnd(host.published, 0))
+                host.rules = InSync(host.replica_id, (), JournalEnd(len(host.log), 0), JournalEnd(host.published, 0))
         elif not is_written and record.term != host.term:
             host.restart(self.draw)
 
@@ -218,23 +218,23 @@ class World:
             if self.broken != "hosts continue with an old leader during a recovery":
                 host.restart(self.draw)
                 host.epoch = self.record.epoch
-            self.tails[host.number] = host.log[-1][0] if len(host.log) > 1 else 0, len(host.log), host.copy
+            self.tails[host.number] = host.log[-1][0] if len(host.log) > 1 else 0, len(host.log), host.replica_id
             return
         else:
             needed = 1 if self.broken == "recovers without two hosts" else len(self.hosts) - MIN_IN_SYNC + 1
             if sum(not self.hosts[number].has_lost_disk for number in self.tails) < needed:
                 return
             is_longest = self.broken == "recovers the longest journal"
-            copy = max(self.tails.values(), key=lambda tail: tail[1] if is_longest else tail[:2])[2]
-            record = replace(self.record, in_sync=frozenset([copy]))
+            replica_id = max(self.tails.values(), key=lambda tail: tail[1] if is_longest else tail[:2])[2]
+            record = replace(self.record, in_sync=frozenset([replica_id]))
 
         self.record = record
         self.revision += 1
 
     def force(self, host: Host, _: Host) -> None:
-        """`recover --force`, or an etcd that is restored from a backup: any copy may be the next leader."""
+        """`recover --force`, or an etcd that is restored from a backup: any replica may be the next leader."""
         epoch = max(self.record.epoch, *(replica.epoch for replica in self.hosts)) + 1000
-        self.record = Record(epoch, "", 0, frozenset([host.copy]))
+        self.record = Record(epoch, "", 0, frozenset([host.replica_id]))
         self.revision += 1
         self.is_forced = True
 
@@ -242,7 +242,7 @@ class World:
         """`kafkalite cluster replace`. The old host knows nothing of it."""
         record = self.record
         new = len(self.hosts)
-        rest = frozenset(copy for copy in record.in_sync if not copy.startswith(f"{old.number}:"))
+        rest = frozenset(replica_id for replica_id in record.in_sync if not replica_id.startswith(f"{old.number}:"))
         is_needed = len(rest) < MIN_IN_SYNC and self.broken != "replaces a host that is needed"
         if old.number not in record.machines or is_needed or new > MAX_MACHINES - 1:
             return
@@ -265,7 +265,7 @@ class World:
         if not has_epochs or self.broken == "founds a cluster without asking its peers":
             host.role = "candidate"
             host.revision = self.revision
-            self.ask(host, Record(1, host.copy, host.term, frozenset([host.copy])))
+            self.ask(host, Record(1, host.replica_id, host.term, frozenset([host.replica_id])))
 
     def time_out(self, host: Host, _: Host) -> None:
         """A few seconds pass, in which a leader tries to reach etcd and its followers."""
@@ -276,20 +276,22 @@ class World:
         assert host.role != "leader" or host.epoch >= self.record.epoch, "a deposed leader keeps its clients"
 
     def take_over(self, host: Host, _: Host) -> None:
-        """Whenever a copy thinks so: no rule depends on time."""
+        """Whenever a replica thinks so: no rule depends on time."""
         if self.draw.random() < self.calm or all(replica.role != "leader" for replica in self.hosts):
             self.stand(host)
 
     def stand(self, host: Host) -> None:
         record = self.record
-        allowed = record.in_sync | {host.copy} if self.broken == "anybody may lead" else record.in_sync
-        rest = after_takeover(host.copy, record.leader, sorted(allowed))
+        allowed = record.in_sync | {host.replica_id} if self.broken == "anybody may lead" else record.in_sync
+        rest = after_takeover(host.replica_id, record.leader, sorted(allowed))
         if host.role == "follower" and rest is not None and record.epoch >= host.epoch:
             in_sync = frozenset(rest)
             host.session = None
             host.role = "candidate"
             host.revision = self.revision
-            self.ask(host, replace(record, epoch=record.epoch + 1, leader=host.copy, term=host.term, in_sync=in_sync))
+            self.ask(
+                host, replace(record, epoch=record.epoch + 1, leader=host.replica_id, term=host.term, in_sync=in_sync)
+            )
 
     def meet(self, host: Host, other: Host) -> None:
         """A leader connects to another host, which cuts its journal where they differ."""
@@ -316,14 +318,14 @@ class World:
             assert self.is_forced, "a leader lacks what was published"
             other.restart(self.draw)
             return
-        if host.rules.has_lost_data(other.copy, common):
-            other.copy = f"{other.number}:{self.draw.random()}"
+        if host.rules.has_lost_data(other.replica_id, common):
+            other.replica_id = f"{other.number}:{self.draw.random()}"
 
         del other.log[common:]
         session = self.draw.random()
         other.session = host.number, host.term, session
-        host.sessions[other.number] = session, other.copy
-        host.rules.followers[other.number] = FollowerProgress(other.copy, common)
+        host.sessions[other.number] = session, other.replica_id
+        host.rules.followers[other.number] = FollowerProgress(other.replica_id, common)
 
     def follow(self, host: Host, _: Host) -> None:
         """A follower gets some of the journal. Its answer is on the way."""
@@ -342,9 +344,11 @@ class World:
         if self.acks:
             number, other, session, end, began = self.acks.pop(self.draw.randrange(len(self.acks)))
             leader = self.hosts[number]
-            current, copy = leader.sessions.get(other, (None, ""))
+            current, replica_id = leader.sessions.get(other, (None, ""))
             if leader.role == "leader" and current == session:
-                leader.rules.followers[other] = max(leader.rules.followers[other], FollowerProgress(copy, end, began))
+                leader.rules.followers[other] = max(
+                    leader.rules.followers[other], FollowerProgress(replica_id, end, began)
+                )
 
     def append(self, host: Host, _: Host) -> None:
         if host.role == "leader" and host.published >= host.rules.initial_end.position:
@@ -390,8 +394,12 @@ class World:
         rules = host.rules
         initial_end = host.rules.initial_end
         before = set(host.rules.waits_for)
-        late = [copy for copy in sorted(before - {host.copy}) if self.draw.random() < 0.3]
-        caught_up = [copy for _, copy in host.sessions.values() if copy not in late and self.draw.random() < 0.6]
+        late = [replica_id for replica_id in sorted(before - {host.replica_id}) if self.draw.random() < 0.3]
+        caught_up = [
+            replica_id
+            for _, replica_id in host.sessions.values()
+            if replica_id not in late and self.draw.random() < 0.6
+        ]
         if self.broken == "adds without what it found":
             rules.initial_end = rules.published
         proposal = rules.propose(caught_up, late)
@@ -425,7 +433,7 @@ class World:
         host.epoch = self.draw.choice((0, host.epoch))
         host.published = 1
         if self.broken != "an older copy keeps its name":
-            host.copy = f"{host.number}:{self.draw.random()}"
+            host.replica_id = f"{host.number}:{self.draw.random()}"
 
 
 TICK_SECONDS = 0.25
@@ -457,9 +465,9 @@ class TimedWorld(World):
         self.reach_etcd = {number for number in numbers if draw.random() < 0.85}
 
         self.watches = [LeaderWatch() for _ in numbers]
-        self.heard_at: dict[tuple[float, int, Copy], float] = {}
+        self.heard_at: dict[tuple[float, int, ReplicaId], float] = {}
         self.copying_since: dict[tuple[int, int], float] = {}
-        self.need_copy = {host.number for host in self.hosts if host.copy not in self.record.in_sync}
+        self.need_copy = {host.number for host in self.hosts if host.replica_id not in self.record.in_sync}
         self.blocked: set[int] = set()
         self.began: dict[tuple[float, int], float] = {}
         rates = [draw.uniform(0.9, 1.1) for _ in numbers]
@@ -473,7 +481,7 @@ class TimedWorld(World):
                 host.restart(draw)
 
         # Progress is required only if an in-sync host reaches etcd and has a link to another host in both directions.
-        able = {host.number for host in self.hosts if host.copy in self.record.in_sync} & self.reach_etcd
+        able = {host.number for host in self.hosts if host.replica_id in self.record.in_sync} & self.reach_etcd
         if not any(first in able and (second, first) in self.connects for first, second in self.connects):
             return False
 
@@ -510,7 +518,7 @@ class TimedWorld(World):
         watch = self.watches[host.number]
         now = self.clock(host)
         record = LeadershipRecord(self.record.epoch, self.record.leader, sorted(self.record.in_sync), "", "")
-        if host.number not in self.reach_etcd or not watch.is_due(host.copy, record, now, LEADER_TIMEOUT):
+        if host.number not in self.reach_etcd or not watch.is_due(host.replica_id, record, now, LEADER_TIMEOUT):
             return
         answers = {
             str(peer.number): self.heard_epoch(peer)
@@ -521,7 +529,7 @@ class TimedWorld(World):
             answers.setdefault("nobody", 0)
         if self.broken == "ignores a host that hears the leader":
             answers = dict.fromkeys(answers, 0)
-        if watch.wins(host.copy, record, answers, now):
+        if watch.wins(host.replica_id, record, answers, now):
             self.stand(host)
             self.call_etcd(host)
 
@@ -539,15 +547,24 @@ class TimedWorld(World):
                 and host.role == "leader"
                 and self.replicate(host, other, now)
             ):
-                self.heard_at[host.term, host.epoch, other.copy] = now
+                self.heard_at[host.term, host.epoch, other.replica_id] = now
 
         # Replication may have deposed this leader.
         if host.role != "leader" or host.record is None:
             return
         rules = host.rules
-        silence = {copy: now - self.heard_at.get((host.term, host.epoch, copy), began) for copy in rules.waits_for}
-        late = [copy for copy, seconds in silence.items() if seconds > REPLICA_TIMEOUT and copy != host.copy]
-        caught_up = [peer.copy for peer in self.hosts if self.heard_at.get((host.term, host.epoch, peer.copy)) == now]
+        silence = {
+            replica_id: now - self.heard_at.get((host.term, host.epoch, replica_id), began)
+            for replica_id in rules.waits_for
+        }
+        late = [
+            replica_id
+            for replica_id, seconds in silence.items()
+            if seconds > REPLICA_TIMEOUT and replica_id != host.replica_id
+        ]
+        caught_up = [
+            peer.replica_id for peer in self.hosts if self.heard_at.get((host.term, host.epoch, peer.replica_id)) == now
+        ]
         proposal = rules.propose(caught_up, late)
 
         self.blocked.discard(host.number)

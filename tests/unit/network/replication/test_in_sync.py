@@ -10,7 +10,7 @@ END = JournalEnd(20, 0)
 def leader(in_sync: str, **positions: int) -> InSync:
     """The leader `a`, which took over with a journal that ends at 20 and is published up to 10."""
     rules = InSync("a", list(in_sync), END, JournalEnd(10, 0))
-    rules.followers = {copy: FollowerProgress(copy, position) for copy, position in positions.items()}
+    rules.followers = {replica_id: FollowerProgress(replica_id, position) for replica_id, position in positions.items()}
     return rules
 
 
@@ -120,9 +120,9 @@ def test_a_leader_that_answers_only_for_itself_gets_one_more_timeout() -> None:
 
 
 def test_nobody_can_vouch_for_a_leader_that_has_restarted_or_was_replaced() -> None:
-    for copy, record in ("a", RECORD), ("b", RECORD._replace(in_sync=["b", "c"])):
-        assert LeaderWatch().is_due(copy, record, 0, 3)
-        assert LeaderWatch().wins(copy, record, {"c": 7}, 0)
+    for replica_id, record in ("a", RECORD), ("b", RECORD._replace(in_sync=["b", "c"])):
+        assert LeaderWatch().is_due(replica_id, record, 0, 3)
+        assert LeaderWatch().wins(replica_id, record, {"c": 7}, 0)
 
 
 def test_a_leader_whose_link_flaps_counts_as_silent_until_it_is_steady() -> None:

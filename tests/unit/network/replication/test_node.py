@@ -97,7 +97,7 @@ def peer(node: ReplicationNode, listening: Mock) -> Iterator[ReplicationConnecti
 
 
 def take_over(node: ReplicationNode) -> None:
-    record = LeadershipRecord(1, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    record = LeadershipRecord(1, "b:1", [node.replica_id, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
     node._take_over(record, VersionedValue(record._asdict(), 1), NOTHING)
 
 
@@ -105,7 +105,7 @@ def lead(node: ReplicationNode) -> None:
     """Take over, and wait for no other host."""
     take_over(node)
     assert node.leader is not None
-    node.leader.rules.waits_for = {node.copy}
+    node.leader.rules.waits_for = {node.replica_id}
 
 
 def test_a_host_that_ends_does_not_take_over_any_more(node: ReplicationNode, etcd: Mock) -> None:
@@ -132,7 +132,9 @@ def test_a_replica_may_lead_although_the_cleaner_freed_the_recorded_position(
     assert node.leader is not None
     node.leader.stop("test")
     until(lambda: node.leader is None)
-    record = LeadershipRecord(node.epoch, "b:1", [node.copy, "b:1", "c:1"], "", node.engine.journal.store_id.hex())
+    record = LeadershipRecord(
+        node.epoch, "b:1", [node.replica_id, "b:1", "c:1"], "", node.engine.journal.store_id.hex()
+    )
     node._take_over(record, VersionedValue(record._asdict(), 1), VersionedValue([noted.tail, noted.chain], 1))
     assert node.leader is not None
 
@@ -286,7 +288,7 @@ def test_a_disconnected_leader_is_probed_until_it_reconnects_or_is_dead(
     monkeypatch.setattr(node_module, "MANAGE_SECONDS", 0.001)
     monkeypatch.setattr(node_module, "connect", Mock(side_effect=reconnect_afterward()))
     node._session = Mock()
-    node._probe_leader("b", 4)
+    node._check_leader_process("b", 4)
     assert node._leader_watch.dead_epoch == (4 if is_dead else 0)
 
 
@@ -617,7 +619,7 @@ def test_a_commit_waits_while_followers_make_progress_but_not_for_one_that_trick
             second.send(done)
         commit.result(60)
 
-    assert sorted(leader.record.in_sync) == ([node.copy, "b:1"] if trickles else [node.copy, "b:1", "c:1"])
+    assert sorted(leader.record.in_sync) == ([node.replica_id, "b:1"] if trickles else [node.replica_id, "b:1", "c:1"])
     assert not leader.ended
 
 

@@ -278,7 +278,7 @@ def test_one_client_cannot_exhaust_the_member_limit(
 
 
 def test_no_client_can_exhaust_the_connection_limit(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener, "LOGIN_SLOTS", 1)
+    monkeypatch.setattr(listener, "LOGIN_CONNECTIONS", 1)
     store.admin.add_user("alice", "a")
     store.admin.add_user("bob", "b")
     with serve(store, port=0, max_connections=3) as server, contextlib.ExitStack() as stack:

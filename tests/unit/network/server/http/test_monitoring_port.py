@@ -14,10 +14,9 @@ from kafkalite.config import resolved
 from kafkalite.errors import StoreFailedError
 from kafkalite.metrics import StoreCollector
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
-from kafkalite.network.server.http import broker_metrics
-from kafkalite.network.server.http import probe as probe_module
+from kafkalite.network.server.http import broker_metrics, server_watch
 from kafkalite.network.server.http.monitoring_port import MonitoringPort
-from kafkalite.network.server.http.probe import Probe
+from kafkalite.network.server.http.server_watch import ServerWatch
 from kafkalite.network.server.monitoring import BrokerState, Counters
 from kafkalite.runtime.log import log
 from kafkalite.system import clock, health
@@ -35,37 +34,37 @@ def monitored(state: Callable[[], BrokerState], host: str = "127.0.0.1") -> Iter
         yield running.port
 
 
-def serve(store: kafkalite.Store, probe: Probe) -> kafkalite.Server:
+def serve(store: kafkalite.Store, watch: ServerWatch) -> kafkalite.Server:
     settings = resolved("server", {"auto_create_topics_enable": False})
-    return kafkalite.Server(store, "127.0.0.1", 0, settings, None, insecure=False, on_start=probe.attach)
+    return kafkalite.Server(store, "127.0.0.1", 0, settings, None, insecure=False, on_start=watch.attach)
 
 
 @pytest.fixture
-def probe() -> Probe:
-    return Probe()
+def watch() -> ServerWatch:
+    return ServerWatch()
 
 
 @pytest.fixture
-def served(store: kafkalite.Store, probe: Probe) -> Iterator[kafkalite.Server]:
+def served(store: kafkalite.Store, watch: ServerWatch) -> Iterator[kafkalite.Server]:
     store.topic("payroll", partitions=3)
-    with serve(store, probe) as running:
+    with serve(store, watch) as running:
         yield running
 
 
 @pytest.fixture
-def port(served: kafkalite.Server, probe: Probe) -> Iterator[int]:
-    with monitored(probe.state) as monitoring_port:
+def port(served: kafkalite.Server, watch: ServerWatch) -> Iterator[int]:
+    with monitored(watch.state) as monitoring_port:
         yield monitoring_port
 
 
-def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, probe: Probe, port: int) -> None:
+def test_probes_need_no_login_and_metrics_do(store: kafkalite.Store, watch: ServerWatch, port: int) -> None:
     store.admin.add_user("alice", "secret")
     assert get(port, "/healthz") == get(port, "/readyz?verbose") == OK
     assert [get(port, path)[0] for path in ("/metrics", "/healthz/../metrics", "/")] == [401, 404, 404]
     assert "payroll" in get(port, "/metrics", "alice:secret")[1]
     store.admin.add_acls(kafkalite.Acl("User:alice", "READ", "TOPIC", "orders"))
     assert get(port, "/metrics", "alice:secret")[0] == 403
-    with monitored(probe.state, "0.0.0.0") as exposed:
+    with monitored(watch.state, "0.0.0.0") as exposed:
         assert get(exposed, "/readyz") == OK
         status, text = get(exposed, "/metrics", "alice:secret")
         assert status == 403
@@ -90,7 +89,7 @@ def test_a_stuck_event_loop_fails_liveness(
     served._loop.call_soon_threadsafe(release.wait)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr(probe_module, "STUCK_SECONDS", 0.2)
+            patch.setattr(server_watch, "STUCK_SECONDS", 0.2)
             until(lambda: get(port, "/healthz")[0] == 503)
             assert "event loop" in get(port, "/readyz")[1]
             assert scrape(port)["kafkalite_live"] == 0
@@ -101,13 +100,13 @@ def test_a_stuck_event_loop_fails_liveness(
 
 
 def test_a_failed_flush_fails_liveness_until_one_succeeds(
-    open_store: Callable[..., kafkalite.Store], path: object, probe: Probe, monkeypatch: pytest.MonkeyPatch
+    open_store: Callable[..., kafkalite.Store], path: object, watch: ServerWatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = open_store(path)
     topic = store.topic("t")
     disk = BadDisk(monkeypatch)
-    monkeypatch.setattr(probe_module, "INDEX_WAIT_SECONDS", 60)  # on a busy machine, the server's own reads are slow
-    with serve(store, probe), monitored(probe.state) as port:
+    monkeypatch.setattr(server_watch, "INDEX_WAIT_SECONDS", 60)  # on a busy machine, the server's own reads are slow
+    with serve(store, watch), monitored(watch.state) as port:
         disk.broken = True
         with pytest.raises(StoreFailedError):
             topic.append(b"a")
@@ -123,7 +122,7 @@ def test_a_failed_flush_fails_liveness_until_one_succeeds(
 def test_probes_keep_their_result_while_another_thread_holds_the_index(
     open_store: Callable[..., kafkalite.Store],
     path: object,
-    probe: Probe,
+    watch: ServerWatch,
     monkeypatch: pytest.MonkeyPatch,
     is_broken: bool,
     status: int,
@@ -131,13 +130,13 @@ def test_probes_keep_their_result_while_another_thread_holds_the_index(
     store = open_store(path)
     topic = store.topic("t")
     disk = BadDisk(monkeypatch)
-    with serve(store, probe), monitored(probe.state) as port:
+    with serve(store, watch), monitored(watch.state) as port:
         disk.broken = is_broken
         with contextlib.suppress(StoreFailedError):
             topic.append(b"a")
         until(lambda: get(port, "/healthz")[0] == status)
 
-        monkeypatch.setattr(probe_module, "INDEX_WAIT_SECONDS", 0)
+        monkeypatch.setattr(server_watch, "INDEX_WAIT_SECONDS", 0)
         with held_by_thread(engine_of(store).reading):
             liveness, _ = get(port, "/healthz")
             readiness, _ = get(port, "/readyz")

@@ -152,11 +152,11 @@ def test_a_new_epoch_closes_a_gap(store: kafkalite.Store) -> None:
 
 
 def test_gaps_are_bounded_in_time_and_number(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(producer_order, "MAX_GAPS", 3)
+    monkeypatch.setattr(producer_order, "MAX_SEQUENCE_GAPS", 3)
     order = ProducerOrder()
     for producer_id in range(5):
         assert order.receive(Sequenced(("t", 0, producer_id), 0, 0))
     assert [order.receive(Sequenced(("t", 0, producer_id), 0, 1)) for producer_id in (4, 0)] == [False, True]
-    later = clock.monotonic() + producer_order.GAP_SECONDS
+    later = clock.monotonic() + producer_order.SEQUENCE_GAP_SECONDS
     monkeypatch.setattr(clock, "monotonic", lambda: later)
     assert order.receive(Sequenced(("t", 0, 4), 0, 1))

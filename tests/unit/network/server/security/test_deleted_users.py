@@ -26,13 +26,13 @@ from tests.unit.network.server.kit import BY_NAME, fetch_request
 from tests.unit.network.server.security.kit import FAILED, authenticate, is_closed, log_in
 
 PASSWORD = "secret"
-with_sweeps = pytest.mark.parametrize("server", [0.01], indirect=True)
+with_checks = pytest.mark.parametrize("server", [0.01], indirect=True)
 
 
 @pytest.fixture
 def server(store: Store, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     """A server whose only user is bob. Unless a test asks for sweeps, only a request can notice a deletion."""
-    monkeypatch.setattr(listener, "SWEEP_SECONDS", getattr(request, "param", 3600))
+    monkeypatch.setattr(listener, "CHECK_SECONDS", getattr(request, "param", 3600))
     store.topic("orders")
     store.admin.add_user("bob", PASSWORD)
     with kafkalite.serve(store, port=0) as served:
@@ -71,7 +71,7 @@ def test_a_connection_outlasts_other_users_and_its_password(store: Store, bob: W
     assert bob.call(METADATA, MetadataRequest(topics=None)).brokers
 
 
-@with_sweeps
+@with_checks
 @pytest.mark.parametrize("is_polling", [False, True])
 def test_a_silent_connection_is_closed(store: Store, server: Server, bob: WireClient, is_polling: bool) -> None:
     if is_polling:

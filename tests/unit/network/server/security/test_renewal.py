@@ -20,7 +20,7 @@ from kafkalite.network.replication.connection import accept, connect
 from kafkalite.network.replication.secret import Secret
 from kafkalite.network.server.http.metrics_server import serve_metrics
 from kafkalite.network.server.http.monitoring_port import MonitoringPort
-from kafkalite.network.server.http.probe import Probe
+from kafkalite.network.server.http.server_watch import ServerWatch
 from kafkalite.network.server.security import tls
 from kafkalite.registry import Registry
 from tests.unit.network.server.security.kit import CA
@@ -83,7 +83,7 @@ def listening(kind: str, certificate: Path, key: Path) -> Iterator[int]:
             server = serve_metrics(store, CollectorRegistry(), ("127.0.0.1", 0), certificate, key)
         else:
             server = MonitoringPort(
-                ("127.0.0.1", 0), tls.server_tls(certificate, key), Probe().state, StoreCollector, frozenset()
+                ("127.0.0.1", 0), tls.server_tls(certificate, key), ServerWatch().state, StoreCollector, frozenset()
             )
         with contextlib.closing(server):
             yield server.port

@@ -11,7 +11,7 @@ from typing import TypeVar
 P = TypeVar("P")
 
 
-def first_turns(progress: Mapping[P, int]) -> list[P]:
+def initial_order(progress: Mapping[P, int]) -> list[P]:
     """Shuffle partitions, given the offset that the group has reached in each.
 
     The offsets are the seed. So each member that finishes a record changes its successor's order, no state is stored,

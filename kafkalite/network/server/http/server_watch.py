@@ -1,4 +1,4 @@
-"""The probe, which reports the state of a server to other threads: before it starts, and across its restarts."""
+"""Reports the state of a server to other threads: before it starts, and across its restarts."""
 
 from typing import Final
 
@@ -14,10 +14,10 @@ STUCK_SECONDS: Final = 10.0
 STOPPING_SECONDS: Final = 120.0
 """The limit while the server stops, and waits for its threads."""
 INDEX_WAIT_SECONDS: Final = 0.25
-"""How long a probe waits for another thread's read of the index. By default, Kubernetes gives a probe one second."""
+"""How long a health probe waits for another thread's read of the index. By default, Kubernetes gives it one second."""
 
 
-class Probe:
+class ServerWatch:
     """Watches the server that last called `attach`, its `on_start`."""
 
     def __init__(self) -> None:
