@@ -3,9 +3,9 @@
 Names are Kafka's with `_` instead of `.`, in Kafka's units; `config={"linger.ms": 5}` accepts the dotted form. The
 settings reference page is generated from `SETTINGS`.
 
-A *scope* is what a setting applies to: "group" is one member of a consumer group, "group_config" is what is stored for
-a whole group, and "cluster" is a `kafka://` connection. A *setting* is one `Setting` of the table. *Overrides* are the
-settings that were set explicitly.
+A *setting scope* is what a setting applies to: "group" is one member of a consumer group, "group_config" is what is
+stored for a whole group, and "cluster" is a `kafka://` connection. *Overrides* are the settings that were set
+explicitly.
 """
 
 import re

@@ -1,14 +1,14 @@
 """Reading a compacted topic to its end, while the cleaner runs.
 
-Unlike Kafka's, compaction here reaches the end of the log. So it can *overtake* a reader: it removes an unread record
-in favor of one after the reader's end, and the reader would see neither.
+Unlike Kafka's, compaction here reaches the end of the log. So it can overtake a reader: it removes an unread record in
+favor of one after the reader's end, and the reader would see neither.
 
     offset               0  1  2 | 3        the read ends at 3
     when it begins       a  b  c |
     after a compaction   a     c | b        now it must end at 4
 
 A reader that finds offsets without records therefore asks where the replacements of removed records end
-(`Topics.replacement_ends`), and moves its own end there. The additional offsets are a new *lap*, in which it can be
+(`Topics.replacement_ends`), and moves its own end there. The additional offsets are a new lap, in which it can be
 overtaken again. Plain reads, both kinds of group and worker pools all keep their ends in `MovingEnds`.
 
 Every gap is checked, because the cleanup policy may change during a read. The policy only decides when. In a compacted

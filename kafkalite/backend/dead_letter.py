@@ -1,7 +1,7 @@
-"""Dead letters: copies of records that a group could not process, with headers that say where they came from.
+"""Creates the append that writes a dead letter.
 
-A group checks its dead letter topic once, when it is configured (`check_target`). After that, no setting refuses a
-letter: the store already holds the record, and the group could not pass it otherwise.
+A group checks its dead letter topic once, when it is configured (`formats.records.dead_letter.check_target`). After
+that, no setting refuses a letter: the store already holds the record, and the group could not pass it otherwise.
 """
 
 from typing import Any

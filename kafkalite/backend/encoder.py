@@ -1,7 +1,6 @@
 """Turns users' records into sealed batches: serdes, partitions, sizes, timestamps, columns.
 
-A *raw* key or value is serialized. A *column* has one field of many records. To *seal* records is to encode them as a
-batch. An encoder's *plan* is what it has derived from the topic's settings.
+A *batch plan* is what an encoder has derived from the topic's settings.
 
 `Topic.append`, `Topic.append_many` and `Producer` all use this module to decide which records are valid. One C call
 checks a whole column; only if that fails, a loop looks for the invalid record.
@@ -10,9 +9,8 @@ A topic's partition count is checked per batch, not per record. All threads shar
 when one of them reads the index. So after another process adds partitions, this process may still route its next record
 by the old count.
 
-A *format* names the encoding that a serde writes. A topic records one for keys and one for values, and accepts only
-those, unless either side is `RAW`. `due_ms` is when a scheduled record is to be delivered: 0 means at once, and None
-that it is not scheduled. Its *schedule id* is the handle with which it can be canceled.
+A topic records one format for keys and one for values, and accepts only those, unless either side is `RAW`. `due_ms` is
+when a scheduled record is to be delivered: 0 means at once, and None that it is not scheduled.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

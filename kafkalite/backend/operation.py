@@ -1,8 +1,4 @@
-"""An atomic commit as a value: its batches, its preconditions, and then its outcome. `storage.commit` appends it.
-
-A *log* holds the batches of one partition, or internal state. A *position* is a byte address in the journal, which all
-logs share. Readers see a commit once the position of its end is *published*.
-"""
+"""An atomic commit as a value: its batches, its preconditions, and then its outcome. `storage.commit` appends it."""
 
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum

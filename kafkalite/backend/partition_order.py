@@ -1,6 +1,6 @@
 """The order in which a new member of a group first visits its partitions.
 
-A member takes turns between partitions, but the next member does not know whose turn it was. In a fixed order, a job
+A member reads its partitions in rotation, but the next member does not know where it stopped. In a fixed order, a job
 that takes a few records and then exits would read only the first partition, for as long as that has a backlog.
 """
 

@@ -336,7 +336,7 @@ class Backlog(NamedTuple):
 class Member(Protocol[P]):
     """One member of a consumer group: its partitions, their positions, and their records. It is not thread-safe.
 
-    The API *takes* records from a partition that is *ready*, delivers them, and *confirms* them once they count as
+    The API takes records from a partition that is ready, delivers them, and confirms them once they count as
     processed. The member stores the confirmed position, and commits it if auto-commit is on.
 
     `ends` has the offset at which reading stops in each partition, from `end_offsets`. With None, it never stops.

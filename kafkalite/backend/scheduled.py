@@ -1,8 +1,8 @@
 """A scheduled record as a row: a key that ends with its due time, and the record. See `storage.delayed`.
 
-A *schedule id* is the due time (6 bytes) and a random number (10), in hexadecimal for users. The sender chooses it, so
-that a transaction can store the id of a record that it schedules. Any writer who knows it can cancel the record, so it
-must not follow from other ids. The order of delivery does not depend on it. What is due at once has the time 0.
+A schedule id consists of the due time (6 bytes) and a random number (10), in hexadecimal for users. The sender chooses
+it, so that a transaction can store the id of a record that it schedules. Any writer who knows it can cancel the record,
+so it must not follow from other ids. The order of delivery does not depend on it. What is due at once has the time 0.
 """
 
 from struct import Struct

@@ -2,8 +2,7 @@
 
 `storage.catalog` describes the value from which a `TopicState` is built. A remote backend builds the same value.
 
-Each partition is a *log*, with an id that is unique in the store. An *extent* is a range of log ids, as
-[first log id, count]. A topic's partitions are numbered through its log_ranges, in order.
+A topic's partitions are numbered through its log ranges, in order.
 """
 
 import re

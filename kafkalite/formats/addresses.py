@@ -1,7 +1,7 @@
 """The constants that locate data in a store. They are outside `storage` because `kafkalite.reports` needs them too.
 
-A *position* is a byte address in the journal: a segment's number in the upper 32 bits, and the byte within that segment
-in the lower ones. The engine imports these names through `storage.journal.segment` and `storage.catalog`.
+A position has a segment's number in the upper 32 bits, and the byte within that segment in the lower ones. The engine
+imports these names through `storage.journal.segment` and `storage.catalog`.
 """
 
 from typing import Final

@@ -37,7 +37,7 @@ class LocalGroups:
     def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
         """Remove the retries of deleted records from all share groups of a topic.
 
-        A *retry* is the stored offset of a record that a share group will deliver again after a delay.
+        A retry is the stored offset of a record that a share group will deliver again after a delay.
         """
         if group_ids := engine.read(lambda snapshot: snapshot.share_groups_of(topic.topic_id)):
             from kafkalite.local.share_groups.retries import forget_deleted  # noqa: PLC0415

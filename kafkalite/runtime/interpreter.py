@@ -6,7 +6,6 @@
     a PyInstaller build                   the executable; `start_frozen` runs the helper instead of the application
 
 Anything else raises `UnsupportedError`, because starting an unknown executable could start the application again.
-A *helper* is a module of kafkalite that runs as a script. A *frozen* program is one that was built into an executable.
 """
 
 import os

@@ -1,12 +1,11 @@
 """Compiles a struct's table into a function that reads it.
 
-The function reads `raw` from the position `at`, sets the fields of `value`, and returns the position after them.
-Adjacent fields of fixed size are unpacked by one call: they wait in `_fixed` until something of variable size
-follows. The first byte of a varint is such a field too, since most varints have only one.
+The function reads `raw` from the index `at`, sets the fields of `value`, and returns the index after them. Adjacent
+fields of fixed size are unpacked by one call: they wait in `_fixed` until something of variable size follows. The first
+byte of a varint is such a field too, since most varints have only one.
 
 In the generated code, `end` is the size of `raw`, and `left` is the number of items that may still be read. A `target`
 is the source text of the variable or attribute that receives a value, and a `code` is a format character of `struct`.
-A *flexible* version writes lengths as varints, and has tagged fields (KIP-482).
 
 Reading trusts nothing. Bytes that are not a valid message raise `ValueError`, `IndexError` or `struct.error`. A length
 is compared with the bytes that remain before anything is allocated. Small items grow when they become objects, so their

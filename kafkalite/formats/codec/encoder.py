@@ -5,7 +5,7 @@ in `_fixed` until something of variable size follows. Pieces of records go into 
 begins after them.
 
 In the methods here, `value` is the source text of the expression to write, and a `code` is a format character of
-`struct`. A *flexible* version writes lengths as varints, and has tagged fields (KIP-482).
+`struct`.
 """
 
 from collections.abc import Callable, Sequence

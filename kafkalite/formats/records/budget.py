@@ -1,7 +1,7 @@
 """The work of decoding batches, and how much of it one request may cause.
 
 The stored size of a batch says little about that work: a hundred compressed bytes can hold megabytes, or 100,000
-headers. So a budget counts decompressed bytes, and *entries*, which are records and headers.
+headers. So a budget counts decompressed bytes and batch entries.
 
 A request that writes passes its budget to the validation of its batches, which refuses what exceeds it. A request that
 reads runs within `Budget.run`, where every decoder charges it. Loops over batches stop once it `is_spent`, but return

@@ -5,13 +5,9 @@ every client can read that, and most clients run on the same machine. The except
 exceed a client's default fetch size: it gets gzip, which every client supports. The last converted batches are cached,
 so a batch that many consumers fetch is converted once.
 
-A *tiny* batch is a native one with few records and no producer. A *run* of consecutive tiny batches becomes one batch.
-It is not cached: converting it costs about as much as reading it.
+A run of consecutive tiny batches becomes one batch. It is not cached: converting it costs about as much as reading it.
 
 The attributes that only the store knows are removed, also from a batch that is in Kafka's format already.
-
-A *native* batch has the payload that in-process producers write: see `native`. An `Envelope` is a batch's parsed
-header, which is the same in both formats.
 """
 
 import threading

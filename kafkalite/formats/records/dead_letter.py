@@ -1,7 +1,4 @@
-"""The headers of dead letters, and the topics that can hold them.
-
-A dead letter is a copy of a record that could not be processed, with headers that say where it came from and why.
-"""
+"""The headers of dead letters, and the topics that can hold them."""
 
 import re
 from collections.abc import Iterable, Mapping

@@ -17,9 +17,6 @@ Key `k`, value `hi` at base offset and base timestamp: `12 00 00 00 02 6b 04 68 
 Clients send such records, and they are stored unchanged after `check`. In-process producers write `native`, which is
 far cheaper in Python. For any input, decoding returns columns or raises `CorruptRecordError`, and takes memory in
 proportion to the payload: a record count that the payload cannot hold is rejected.
-
-An `Envelope` is a batch's parsed header. A `Budget` limits the work that a client can cause: the decompressed bytes,
-and the *entries*, which are records and headers.
 """
 
 from collections.abc import Iterable, Sequence

@@ -12,8 +12,6 @@ A msgpack array of five, compressed when the attributes name a codec:
                       leaves gaps)
 
 Packing a record takes 51 ns in columns, 128 ns in rows, and microseconds with Kafka's varints.
-
-An `Envelope` is a batch's parsed header. The *entries* of a batch are its records and their headers.
 """
 
 from collections.abc import Callable, Sequence

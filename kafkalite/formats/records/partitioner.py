@@ -6,7 +6,7 @@ MurmurHash2, 32 bits, little-endian, with Kafka's seed. In pure Python it takes 
 `KeyPartitions` caches the results. A full cache is emptied: common keys soon return, and a hit needs no bookkeeping.
 Records without a key have no fixed partition: the producer chooses.
 
-A key is *misplaced* if its record is in another partition. A lookup does not find it, unless it names that partition.
+A lookup does not find a misplaced key, unless it names the record's partition.
 """
 
 from collections.abc import Iterable

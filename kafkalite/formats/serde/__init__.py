@@ -1,14 +1,26 @@
 """Serdes: the types that a topic's `key=` and `value=` accept, and their conversion to and from bytes.
 
-- `base`: `Serde` (implemented by users), `BatchSerde` (called by the engine), and the shared errors.
-- `plain`: bytes, str, int and UUID.
-- `typed`: JSON and MessagePack. On first use it imports `codecs` (msgspec, Pydantic, unions) and `validation`.
-- `evolution`: reading a topic whose type has grown from one class to a union.
-- `recorded`: the formats that a topic records, and their text in the commands and the console.
-- `hints`: what kind of type an annotation is.
-- `spec`: `resolve`, which turns the user's argument into a serde; optional values; the wrapper for custom serdes.
+Importing this package does not import msgspec. In all modules, `tp` is a type as a user annotates it.
 
-Importing this package does not import msgspec.
+Modules:
+
+    base         `Serde`, which users implement, `BatchSerde`, and the shared errors
+    spec         turns the user's argument into a serde
+    recorded     the formats that a topic records, and their text in the commands and the console
+    plain        bytes, str, int and UUID
+
+    typed        JSON and MessagePack
+    hints        what kind of type an annotation is
+    codecs       converts one type, with msgspec or Pydantic
+    validation   the checks before a write
+    evolution    reads a topic whose type has grown from one class to a union
+
+Terms:
+
+    *discriminator*   The JSON field that tells the classes of a union apart.
+    *tag*             A value of the discriminator.
+
+From `formats` this package borrows raw and format, and from Pydantic, model.
 """
 
 from kafkalite.formats.serde.base import BatchSerde, Serde, serialize_column

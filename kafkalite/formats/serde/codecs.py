@@ -4,8 +4,7 @@
     a model, a constraint, a container of them Pydantic
     anything else                              msgspec, which passes models in fields to Pydantic
 
-`tp` is a type as a user annotates it. The *discriminator* of a union is the JSON field that tells its classes apart,
-and a *tag* is a value of that field. A class that declares no discriminator gets the field `type`, with its name.
+A class in a union that declares no discriminator gets the field `type`, with its name.
 
 This module is imported when a typed serde is first used. It imports Pydantic only for a type that comes from Pydantic.
 """

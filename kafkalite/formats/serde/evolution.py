@@ -9,8 +9,6 @@ meet such a record.
 
 A tag has the same bytes as an ordinary first field named `type`. So a reader refuses an unknown `type` that has the
 form of a class name, and ignores any other, as in {"type":"click"}.
-
-A *tag* is the value of the union's *discriminator*, the JSON field that tells its classes apart.
 """
 
 from collections.abc import Callable, Sequence

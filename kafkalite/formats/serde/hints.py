@@ -1,7 +1,6 @@
 """Recognizes the kinds of types by their attributes, so that no library has to be imported for it.
 
-`tp` is a type as a user annotates it. A *model* is a class of Pydantic, and *metadata* are the extra arguments of
-`Annotated`.
+`metadata` holds the extra arguments of `Annotated`.
 """
 
 from collections.abc import Iterator, Mapping

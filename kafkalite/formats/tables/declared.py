@@ -8,8 +8,6 @@ The compacted topic `_sql` has one record for each topic with stored types. Reco
 With `fixed`, the types are a user's declaration, and never change. A declared name matches a field ignoring case,
 unless it is in double quotes or is not a plain identifier. Without `fixed`, they are starting types that widen as
 needed. This module needs pyarrow (extra `sql`).
-
-A `Kind` is the type of a column: see `kinds`.
 """
 
 import re

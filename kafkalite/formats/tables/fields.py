@@ -1,7 +1,6 @@
 """The column types that a Python type or a registered schema describes.
 
-A `Kind` is the type of a column, and `join` gives the narrowest one that holds two others. Lists, maps and nested
-records are JSON, which is called `NESTED` here. This module needs pyarrow (extra `sql`).
+Lists, maps and nested records are JSON, which is called `NESTED` here. This module needs pyarrow (extra `sql`).
 
 `UNKNOWN` is a type that nothing is known about yet, and `NESTED_DECIMALS` is JSON that may contain decimals.
 """

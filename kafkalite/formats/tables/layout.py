@@ -12,8 +12,7 @@ r"""Records as Arrow: the columns of a topic, and its records as rows.
 In the text of keys and headers, `\xNN` stands for a byte that is not UTF-8, and `\x5c` for a backslash that would
 otherwise start such an escape. Different bytes therefore have different text.
 
-A column *widens* when a value does not fit its type. It becomes *mixed* if no type holds all of its values, which are
-then text. A *fixed* layout has declared types for its fields, and a *frozen* one accepts no change at all.
+A *fixed layout* has declared types for its fields, and a *final layout* accepts no change at all.
 
 msgspec decodes only the requested fields of a chunk. If any value is not as expected, the chunk is decoded again, one
 value at a time, and the columns widen. This module needs pyarrow (extra `sql`).

@@ -10,10 +10,10 @@ A function passed to `engine.decide` runs under that lock, perhaps more than onc
 With `waits=False`, the call returns before the commit is flushed. `Priority.FREEING` lets a deletion use the space that
 a full store keeps in reserve.
 
-The topic setting `delete_finished` removes records once all groups of the topic have finished them. A group *counts*
-for it if it has offsets or delivery state in the topic, or if the topic is in its record of `joined_topics`.
+The topic setting `delete_finished` removes records once all groups of the topic have finished them. It waits for a
+group that has offsets or delivery state in the topic, or that has the topic in its record of `joined_topics`.
 
-A *classic* group has Kafka clients with the protocol from before KIP-848. `KINDS` are a consumer group's record types.
+`KINDS` are a consumer group's record types.
 """
 
 import contextlib

@@ -1,15 +1,12 @@
-"""The partitions that a member reads, its position in each, and their order.
+"""The partitions that a member reads, its consumer position in each, and their order.
 
 Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
 `LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
 records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`),
 unless it is the only one.
 
-A partition is identified by its log id, and an `Owner` is its topic and partition number. Where a method takes `ends`,
-these are the offsets at which the read stops, by log id. None means that it follows the partitions forever.
-
-The caller *confirms* records once they are processed. The member's *file* shows these positions to other processes. A
-*step* is one change of the group, which any of them may make, and the member applies it in its next *sync*.
+The member file shows the confirmed positions to other processes. Any of them may step the group, and the member applies
+the change in its next `sync`.
 """
 
 from bisect import bisect_left

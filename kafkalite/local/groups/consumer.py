@@ -3,8 +3,8 @@
 It combines the `Membership`, which runs the group protocol, with `OwnedPartitions`, which reads the partitions. The key
 of a partition is its log id. `kafkalite.backend.protocols.Member` documents the public methods.
 
-The member's file has a position for each partition: all records before it are confirmed. In the partition that is being
-delivered, that is the offset of the in-flight record. These positions are committed
+The member file has the confirmed position of each partition. In the partition that is being delivered, that is the
+offset of the in-flight record. These positions are committed
 
 - by the heartbeat thread, every `auto_commit_interval_ms` and when the member starts to wait for records,
 - by the member, at the end of a loop and when it leaves,
@@ -24,7 +24,6 @@ Three rules keep the commits correct:
 `tests/unit/local/groups/test_confirmed_positions.py` tries all orders of events.
 
 The `listener` is the API's side of the member: it runs the user's rebalance callbacks, and can interrupt a delivery.
-`ends` are the offsets at which reading stops, by log id. With None, it never stops.
 """
 
 import contextlib

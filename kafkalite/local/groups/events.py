@@ -2,9 +2,6 @@
 
 `state_machine` follows this table. An event concerns either one member (it has a `member_id`) or the group. Both kinds
 may change a member's phase, and so may an event about another member.
-
-A *static* member has an instance id (KIP-345), and all others are *dynamic*. A static member is *away* after its
-process has exited, until it returns or its session expires. The *target* is the assignment toward which members move.
 """
 
 from collections.abc import Mapping

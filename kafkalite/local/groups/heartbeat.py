@@ -1,13 +1,13 @@
 """HeartbeatService: this process's group members in one store, and the thread that maintains them.
 
-Each store has its own thread, so that members stay alive while the background thread is busy. Each member has a small
-mapped file that all processes read (`system.member_file`). In one *round* every 50 ms, the thread
+Each store has its own thread, so that members stay alive while the background thread is busy. In one *heartbeat round*
+every 50 ms, the thread
 
 - writes a heartbeat to each member's file,
 - commits the offsets that each member has confirmed,
 - interrupts the delivery to a member whose group has changed,
 - computes a group's target assignment if its member kept reading instead (`Membership.needs_refresh`),
-- *probes* each group: it checks the next member in the *ring*, which is the sorted names of the members' files. If that
+- probes each group: it checks the next member in the *ring*, which is the sorted names of the members' files. If that
   member is dead, it commits the confirmed offsets of all dead members and removes them.
 
 A member holds a file lock for its lifetime, so its death is noticed within one round. A thread that ran late removes no
@@ -17,9 +17,8 @@ These rounds pause while all members wait for records, unless one of their group
 would notice. The death of a pool's worker is noticed by its supervisor instead. A slow round, twice a second, always
 continues. It also checks the ring of all files, for the members of groups that have no other member left.
 
-A member *confirms* an offset by writing it to its file once the earlier records are processed. While a producer of this
-process has *unstored sends*, the file is *limited*: only offsets confirmed before those sends may be committed. The
-*shared page* is memory that all processes map. A group's *slot* there has an epoch that grows with each change.
+While a producer of this process has unstored sends, the member file has a limit: only offsets that were confirmed
+before those sends may be committed.
 """
 
 import contextlib

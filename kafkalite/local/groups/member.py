@@ -10,19 +10,7 @@ process that holds WRITE (`_is_unchanged`). The heartbeat thread computes its ta
 A commit of offsets reads in its transaction what the member owns, and refuses partitions that now belong to another
 member. It does not wait for a flush: a lost commit only means that records are read again.
 
-Terms:
-
-- WRITE is the store's write lock.
-- The *page epoch* is a number in shared memory that grows with each change of the group, so that members notice changes
-  without reading the index. It is distinct from the group epoch and the member epoch of KIP-848.
-- The *catalog* lists the store's topics. Its version grows with each change.
-- The member's *file* is mapped by all processes. It has a *confirmed position* for each partition: the member has
-  processed all records before that offset.
-- A *passive* member commits automatically and has no callbacks. Any step may take its idle partitions.
-- A partition is identified by its log id. An `Owner` is its topic and partition number.
-
-A *static* member has a `group_instance_id`. After its process exits, it is *away*: it keeps its partitions until its
-session expires. A server runs a `Membership` for each Kafka client in the group, and passes its `member_id` and `host`.
+A server runs a `Membership` for each Kafka client in the group, and passes its `member_id` and `host`.
 """
 
 import contextlib

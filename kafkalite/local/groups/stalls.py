@@ -1,17 +1,17 @@
 """When a group is stalled. The command line, the console and the metrics all show the result of this one rule.
 
-A *reader* is a member of a consumer group, or all members of a share group together. It is *active* in a partition when
-it moves the offset or acknowledges a record there, and when it gets its assignment. A partition is *stalled* if a
-record has waited there for `STALL_MS`, and its reader has not been active there for as long.
+The rule treats each member of a consumer group as one reader, and likewise all members of a share group together. A
+reader shows activity in a partition when it moves the offset or acknowledges a record there, and when it gets its
+assignment. A partition is stalled if a record has waited there for `STALL_MS`, without such activity for as long.
 
 Two waits do not count, which the offset's metadata helps to recognize (`wait_notes`, `retry_note`):
 
 - A batch fills for `max_wait`.
-- A partition waits for its turn while its reader works off a *backlog* in another one: records that have themselves
+- A partition waits for its turn while its reader works off a backlog in another one, whose records have themselves
   waited for half of `STALL_MS`. It has had its turn if its record has failed, or is in a slow call.
 
 Repetition is no activity. A commit of the same offset, such as a pool's note about a retry, keeps the earlier commit's
-time. Of a *series* of assignments, each within `STALL_MS` of the last, only the first counts: a consumer that keeps
+time. Of a series of assignments, each within `STALL_MS` of the last, only the first counts: a consumer that keeps
 crashing causes one.
 
 So these are not stalled: a reader with an old backlog that it is working through, one that has just started, and one

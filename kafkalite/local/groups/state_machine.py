@@ -1,7 +1,7 @@
 """The consumer group: which member owns which partition. A pure state machine based on KIP-848.
 
-Every join, leave and change of subscriptions or topics raises the *group epoch*. For the new epoch a member computes a
-*target assignment*, outside of any lock, and installs it. Each member then moves to its target on its own: first it
+Every join, leave and change of subscriptions or topics raises the group epoch. For the new epoch a member computes a
+target assignment, outside of any lock, and installs it. Each member then moves to its target on its own: first it
 revokes partitions, then it takes those that others have released. Partitions that do not move keep being processed.
 
     phase                  the member                                              left by

@@ -1,16 +1,12 @@
 """One step of a group: apply events in one write transaction, and return the changed records.
 
-WRITE is the store's write lock, and the *shared page* is memory that all of its processes map. Each member also has a
-mapped *file*, with the partition that it is delivering (*in flight*), and a *confirmed position* in each partition: it
-has processed all records before that offset.
-
-Every change raises the group's epoch in the shared page, at least to the number of its transaction. A member compares
-the epoch each time that it takes records.
+Every change raises the group's page epoch, at least to the number of its transaction. A member compares the epoch each
+time that it takes records.
 
 Sometimes the step itself takes a partition from a member: when no record of the partition is in flight, and the member
-is *passive*, which means that it commits automatically and has no callbacks. So two members in one thread do not wait
-for each other. The order of reads and writes makes this safe. The step raises the epoch, then reads the member's file.
-The member marks a partition as in flight, then reads the epoch. Each calls `memory_barrier` in between.
+is passive. So two members in one thread do not wait for each other. The order of reads and writes makes this safe. The
+step raises the epoch, then reads the member's file. The member marks a partition as in flight, then reads the epoch.
+Each calls `memory_barrier` in between.
 
 A step that takes a partition from a member also commits the member's confirmed position there, from its file. So no
 confirmed record is repeated, whether the member releases the partition, leaves, or was killed, unless the sends that

@@ -1,17 +1,15 @@
 """Reads the batches of a log from an offset on, and returns their columns.
 
-A *lookup* takes one short snapshot of the index, and returns the *rows* of the next batches that are *published*, or
-visible to readers. A row has the position of the batch's *frame* in the journal: the batch with its checksums. Each
-batch is then copied out of the journal's map, verified and decoded. If the cleaner has moved it, `retrying` looks it up
-again (`storage.batch_reads`). A *run* is consecutive small batches that are decoded together (`formats.records.runs`).
-It stops before an unreadable batch.
+A lookup returns the rows of the next published batches, each with the position of its frame. Each batch is then copied
+out of the journal's map, verified and decoded. If the cleaner has moved it, `retrying` looks it up again
+(`storage.batch_reads`). Small batches are decoded as a run (`formats.records.runs`), which stops before an unreadable
+batch.
 
-Batches of a Kafka client's transaction have the transactional bit, and a later control batch of the same producer, the
-*marker*, decides their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that
-is undecided: Kafka's last stable offset. On the first such batch it reads ahead for markers, each batch of the log
-once (`Markers`), so the index needs no record of them. Embedded transactions need none of this: their batches have the
-bit clear, which costs one test. If a damaged batch may have been its marker, a batch is reported as damaged too.
-A transaction is *abandoned* if it is still open after its timeout.
+Batches of a Kafka client's transaction have the transactional bit, and a later marker of the same producer decides
+their outcome. A commit makes them visible, and an abort hides them. The reader stops at a batch that is undecided:
+Kafka's last stable offset. On the first such batch it reads ahead for markers, each batch of the log once (`Markers`),
+so the index needs no record of them. Embedded transactions need none of this: their batches have the bit clear, which
+costs one test. If a damaged batch may have been its marker, a batch is reported as damaged too.
 
 `snapshot.refresh(topic)` updates a topic's state in place, and raises `UnknownTopicError` if the topic was deleted.
 """

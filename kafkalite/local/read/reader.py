@@ -1,6 +1,6 @@
 """The reader of topics without a group: partitions take turns, one batch or one run of small batches at a time.
 
-To *follow* a partition is to wait at its end for new records. A followed partition that was read to its end has no turn
+A reader without ends follows its partitions: it waits for new records. A partition that was read to its end has no turn
 until it changes (`PendingLogs`).
 
 A reader that follows whole topics also follows partitions that are added to them. Each lookup in the index notices a

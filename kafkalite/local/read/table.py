@@ -1,10 +1,10 @@
 """A topic as a table: the last record of a key, the last records of all keys, and all records of one key.
 
-The key index (`storage.index.key_index`) has the offsets. A key's records are read in *pages* of limited size, and one
-snapshot finds the batches for a page. On a server, a page also ends when the request's *budget* for decoding is spent.
+The key index (`storage.index.key_index`) has the offsets. A key's records are read in key pages, and one snapshot finds
+the batches for a page. On a server, a page also ends when the request's budget is spent.
 
-The index names a record as soon as it is appended, but the record is *published* to readers only when it is flushed. So
-a lookup of the last record flushes it if necessary.
+The index names a record as soon as it is appended, but the record is published only when it is flushed. So a lookup of
+the last record flushes it if necessary.
 
 Decoding a batch charges that budget implicitly, through a context variable. A page's `start` and `end` are the range
 that remains to be read after it.

@@ -1,13 +1,12 @@
 """Administration of share groups: listing them, reporting their progress, resetting start offsets, and deletion.
 
-`groups.admin` presents share groups together with consumer groups. Functions that change a group require WRITE, the
-store's write lock, and, except for `forget_topic`, a group without members. They remove locks from the index directly,
-and return the appends that the caller must commit. A record whose value is None is a tombstone.
+`groups.admin` presents share groups together with consumer groups. Functions that change a group require WRITE and,
+except for `forget_topic`, a group without members. They remove locks from the index directly, and return the appends
+that the caller must commit. A record whose value is None is a tombstone.
 
 The key of a partition's state and of its locks is the group's prefix, the topic id, and the partition's number.
 
-A *lock* reserves acquired records for one member. A *retry* is a record that was released with a delay, and is stored
-apart from its partition's state. A group's *assigned* topics are those that its members have ever been assigned.
+A group's *assigned topics* are those that its members have ever been assigned.
 """
 
 from collections.abc import Collection, Iterable, Mapping

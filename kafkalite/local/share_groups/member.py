@@ -3,12 +3,10 @@
 An exchange is one commit that writes acknowledgements and acquires records. More commits follow only for acquired
 offsets that cannot be delivered, and for the dead letters of records that the member does not hold.
 
-Each commit is one *step* of the partitions' state machines (`state`). Before it, a *scan* without the write lock finds
-the *candidates*: the partitions that seem to have work. A *gap* is a range of offsets without records to deliver.
+Each commit is one step of the partitions' state machines (`state`). Before it, a scan without the write lock finds the
+partitions that seem to have work.
 
-A *retry* is a record that was released with a delay. A record that is rejected or reaches the delivery limit is
-*archived*, after its *dead letter*, a copy, is written to the group's dead letter topic, if there is one. `ends` are
-the offsets before which the member acquires records. With None, there is no limit.
+If the group has a dead letter topic, a record is archived only after its dead letter is written.
 """
 
 import re

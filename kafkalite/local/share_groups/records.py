@@ -4,7 +4,7 @@ Records are acquired in ranges of offsets, and read by the batch. A reader cache
 read once even if its records are acquired one at a time. An offset may have no record to deliver: it is a control
 record's, or compaction or retention removed it. That is reported as a gap, because the member must acknowledge it too.
 
-A *run* is several consecutive small batches that are decoded together, and then handled as one batch.
+A run of small batches is handled as one batch.
 """
 
 from bisect import bisect_left, bisect_right

@@ -1,4 +1,4 @@
-"""Retries: records that a share group has released with a delay, outside the share partition's window.
+"""The retries of share groups, which are stored outside the delivery window.
 
 Each range of them is a row in the log of delayed records (`storage.delayed`), in a queue that belongs to one share
 partition. So any number of them costs an acquisition one lookup, they survive a restart, and no other group sees them.
@@ -7,8 +7,7 @@ The records stay in their topic.
     key      RETRY, the key of the share partition's state, then the due time and the first offset (`SUFFIX`)
     value    the last offset (8 bytes) and the delivery count (2)
 
-The *window* is the range of offsets whose delivery state a share partition tracks. A member *resumes* a retry that is
-due: it moves the records back into the window, and deletes the row.
+When a retry is due, a member moves its records back into the delivery window, and deletes the row.
 """
 
 from bisect import bisect_left

@@ -1,8 +1,7 @@
-"""Share partitions in a store: loading, stepping and saving them, under WRITE, the store's write lock.
+"""Share partitions in a store: loading, stepping and saving them, under WRITE.
 
-A *step* applies one request of a member to the state machines of its partitions (`state_machine`), in one commit. A
-partition's *window* is the range of offsets that its state machine tracks. A *retry* is a record that was released with
-a delay, and waits outside the window (`retries`).
+A step applies one request of a member to the state machines of its partitions (`state_machine`), in one commit. Retries
+are stored separately (`retries`).
 
 Durable state is a record of `__share_group_state`, Kafka's ShareSnapshot, which is always complete. The state table
 keeps the last value of each key, so Kafka's incremental ShareUpdate is not needed. Locks may be lost. They are stored
@@ -16,15 +15,15 @@ One LMDB transaction changes both, so they always agree. Acquiring records only 
 acknowledgement, it appends nothing to the journal and waits for no flush. Locks are valid for one boot, because the
 clock restarts with the next. A cleanly closed index keeps them, so locks with another boot id count as expired.
 
-The row also keeps why a record was discarded, until its dead letter is written, which any member may do. Such a *cause*
+The row also keeps why a record was discarded, until its dead letter is written, which any member may do. Such a cause
 has the form of a lock with a delivery count of 0, and its text in place of the owner's name.
 
 An owner is a member's id (`membership`). A suspend of this machine counts only against a server's clients, so their
-expiries are stored by the *boot clock*, which includes suspends. All others, and all that are loaded, are by the *awake
-clock*, which does not.
+expiries are stored by the boot clock, which includes suspends. All others, and all that are loaded, are by the awake
+clock, which does not.
 
-A member scans only its *active* partitions. One whose records are all finished stays so until its log changes, or its
-first retry is due: a lock or a new retry needs an unfinished record, and only a group without members can be reset.
+A member does not scan a partition whose records are all finished until its log changes, or its first retry is due: a
+lock or a new retry needs an unfinished record, and only a group without members can be reset.
 
 A partition is *trimmed* if the log start offset has passed its stored start offset. The next step stores the new one,
 and reports the unfinished records before it, so exactly one member does.
@@ -32,8 +31,7 @@ and reports the unfinished records before it, so exactly one member does.
 Every load reads the partition's rows. It decodes them only if they differ from those that the member last loaded or
 saved. The state is a function of these rows alone, so it does not matter who wrote them, or whether a save committed.
 
-A *span* is a range of the window's records that are in one state. A *Kafka client* is a share consumer of one of
-Kafka's client libraries. Unlike kafkalite's own members, it has a `client.host`.
+Unlike kafkalite's own members, a Kafka client has a `client.host`.
 """
 
 import struct

@@ -1,7 +1,7 @@
 """The share partition: which records of a partition are available, acquired or finished, as a pure state machine.
 
 A share group (KIP-932) is a queue: its members acquire records from the same partitions. Each record is locked for the
-member that acquired it, and acknowledged individually. So instead of one committed offset, there is a window:
+member that acquired it, and acknowledged individually. So instead of one committed offset, there is a delivery window:
 
     start offset            all earlier records are finished
     spans                   adjacent ranges of records in one state each, from the start offset to the end offset
@@ -19,15 +19,13 @@ before. `locks` may be lost safely: the acquired records are then available agai
 Each event carries its time, in ms on a clock that all users of the locks share. Every event first frees the records
 whose deadlines have passed, so a late acknowledgement is always refused.
 
-A delivery also counts if its lock expires or its owner is gone, unless it was *excused*. The excuse ends with the lock.
+A delivery also counts if its lock expires or its owner is gone, unless it was excused. The excuse ends with the lock.
 
-A record that is released with a delay leaves the window as if it were acknowledged, and the caller keeps it
+A record that is released with a delay leaves the delivery window as if it were acknowledged, and the caller keeps it
 (`retries`). When it is due, `Resume` makes it available again, which may move the start offset back.
 
 The cost of an event depends on the number of spans, not of records, and the window has at most about `MAX_SPANS`
 unfinished ones. Finished records count against no limit: adjacent ones are one span, ARCHIVED only if all are.
-
-A *Kafka client* is a share consumer of one of Kafka's client libraries, as opposed to one of kafkalite's own members.
 
 A record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
 Kafka clients get such records together at first, as in Kafka: then fewer at a time, and alone in their last delivery.

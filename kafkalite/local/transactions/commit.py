@@ -1,4 +1,4 @@
-"""The commit of an embedded transaction: one whose process has opened the store itself.
+"""The commit of an embedded transaction.
 
 One commit writes all batches, the offsets (`__consumer_offsets`), and the state of the transactional id
 (`__transaction_state`). So there are no markers to write or to wait for, and no reader ever sees a part.
@@ -7,8 +7,8 @@ The batches have no sequence numbers, because nothing is sent twice: an operatio
 the wait ends while another thread is committing the operation, the transaction withdraws it, so that it refuses to run.
 An empty commit after it then shows which happened first.
 
-An operation's `decide` function computes its appends under the store's write lock. A transaction without offsets,
-delays or a transactional id needs none, and is an ordinary commit. It gets `decide` only when it is withdrawn.
+An operation's `decide` function computes its appends under WRITE. A transaction without offsets, delays or a
+transactional id needs none, and is an ordinary commit. It gets `decide` only when it is withdrawn.
 """
 
 from collections.abc import Sequence

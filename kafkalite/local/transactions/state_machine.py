@@ -27,9 +27,6 @@ gets an error, and claims its id again.
 
 Each event carries its time, in ms since 1970. Invariants (`check`): an epoch never decreases; only an ONGOING
 transaction has partitions and offsets.
-
-A *marker* is the control batch that tells the readers of a partition whether a transaction was committed or aborted. An
-*embedded* producer has opened the store itself, whereas a Kafka client connects to a server.
 """
 
 from collections.abc import Mapping

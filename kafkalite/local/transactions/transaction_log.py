@@ -6,7 +6,7 @@ ended.
 
 A record has what an open transaction needs for its end: partitions, and offsets that are not committed yet. So the
 transaction survives its server. If its producer does not end it, `abort_abandoned` does after its timeout. The server
-calls that, and so does an *embedded* reader (one that has opened the store itself) that waits at the transaction.
+calls that, and so does an embedded reader that waits at the transaction.
 """
 
 from collections.abc import Iterable, Iterator

@@ -4,12 +4,11 @@ One broker of a kafkalite cluster leads all partitions, and Metadata names it as
 A `BrokerLink` is one socket with one request in flight. A `ClusterConnection` keeps idle links, so that threads do not
 wait for each other. It holds no lock, and a forked child opens its own links.
 
-A healthy broker may take long to respond. So a link that receives nothing makes a *leader check*: it asks on another link who leads.
-It gives up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`. The check runs in a
-thread, so that the link can receive in the meantime.
+A healthy broker may take long to respond. So a link that receives nothing makes a *leader check*: it asks on another
+link who leads. It gives up if that is another broker, or if nobody confirms its own for `SILENCE_TIMEOUT`. The check
+runs in a thread, so that the link can receive in the meantime.
 
-The extension APIs are the requests that only kafkalite has. `calls.allowance()` is the number of seconds that the
-application's current call may still spend on the network; it limits every wait here.
+`calls.allowance()` limits every wait here.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""The arguments and results of the Admin API, derived from the annotations of the protocols in `backend.py`.
+"""The arguments and results of the Admin API, derived from the annotations in `backend.protocols`.
 
 Both are MessagePack. The arguments are a map by parameter name, and a named tuple is an array. For example,
 `Topics.choose_partitions(topic, 4)` is sent as:

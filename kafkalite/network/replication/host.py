@@ -3,9 +3,7 @@
 A host whose store is missing, damaged or too old waits for the leader to send a copy. Whenever this host gains or loses
 leadership, its server restarts, so that clients reconnect and discover the leader.
 
-The node is this host's part in replication, as a follower or as the leader; it exists only while the store is open. The
-record is the entry in etcd that names the leader and the in-sync replicas. A commit is published once readers may see
-it, and a segment's era is the leader epoch in which it was started.
+The node exists only while the store is open.
 """
 
 import contextlib

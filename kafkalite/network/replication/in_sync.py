@@ -10,8 +10,7 @@ They use no clock, thread or connection. `Leader` and `ReplicationNode` call the
 So the leader waits for every replica that could take over. A replica stops answering before it takes over, which makes
 an answer from all of them a proof that nobody has.
 
-A replica's id, `host:number`, is called `copy`. A commit is published once readers may see it. A read that needs proof
-of leadership begins a new round, and a follower's answer counts for the round in which the leader sent the message.
+A read that needs proof of leadership begins a new proof round.
 """
 
 import math

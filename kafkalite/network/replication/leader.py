@@ -6,10 +6,7 @@ on disk. `in_sync` has the rules; this module adds the threads, the connections 
 If anything fails, or the leader reaches neither etcd nor a follower, it steps down. Commits that are in flight then
 have an unknown outcome, which the next leader decides.
 
-A replica's id, `host:number`, is called `copy`. A boundary is the end of a commit: a position, and the chain, which is
-a checksum over all frames up to there. A segment's era is the epoch in which it was started. To get a fresh answer from
-its followers, the leader begins a new round: each answer counts for the round in which its message was sent. The floor
-is a published position that is recorded in etcd. `connection` describes the messages.
+`connection` describes the messages.
 """
 
 import contextlib

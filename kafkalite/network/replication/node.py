@@ -4,9 +4,7 @@ One thread polls the record in etcd. A follower takes over when the leader is si
 when it tries, and etcd's compare-and-set decides whether it succeeds. A `Port` accepts connections from leaders.
 `_role_lock` is held for each follower step and each role change.
 
-etcd holds one record: the leader and the in-sync replicas. Journal bytes go directly from the leader to its followers.
-A commit is published once readers may see it. The journal's chain is a checksum over all frames up to a position, and a
-segment's era is the epoch in which it was started. A replica's id, `host:number`, is called `copy` in the code.
+Journal bytes go directly from the leader to its followers, and never through etcd.
 
 Time decides when something is tried, never what is allowed. The rules:
 

@@ -2,8 +2,6 @@
 
 A follower never reads what it has written, so damage would otherwise stay unnoticed until that replica leads. The first
 pass runs at full speed, and so does one after `verify_now`. All others are throttled.
-
-A segment consists of frames. Each frame has the chain, or running checksum, of the frame before it.
 """
 
 import threading

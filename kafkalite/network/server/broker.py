@@ -1,7 +1,6 @@
 """The broker: the state that all connections to a store share.
 
-SERVER is the lock that only one serving process can hold. The index is *busy* while another thread uses it. The event
-loop must not wait for that, so it checks `Broker.can_read` before it reads.
+The event loop must not wait while another thread uses the index, so it checks `Broker.can_read` before it reads.
 """
 
 import asyncio

@@ -4,7 +4,7 @@ As in Kafka, a malformed request or an unknown version closes the connection. Ap
 sends it first, in its newest version. If that is too new for the server, the response is an error in version 0, with
 the versions that the server supports.
 
-Responses stay *pending* while further pipelined requests are waiting, so that consecutive Produce requests are appended
+Responses are held back while further pipelined requests are waiting, so that consecutive Produce requests are appended
 together. This code runs for every request, so it makes as few calls as it can.
 """
 

@@ -3,8 +3,6 @@
 The number of connections is limited by `max_connections` and by the descriptors (`limits.descriptors`). At the limit, a
 new connection replaces an unverified one, which has not logged in or has not sent anything. If there is none, it
 replaces the longest idle connection of the user and address that have the most, unless those are its own.
-
-A connection is *trusted* if it has logged in, or the store has no users.
 """
 
 import asyncio

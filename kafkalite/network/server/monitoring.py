@@ -1,4 +1,4 @@
-"""What a broker counts, and the state that its probes and metrics report; see `monitoring_port`.
+"""What a broker counts, and the state that its health probes and metrics report; see `http.monitoring_port`.
 
 Each counter has one writing thread, so counting takes no lock. A scrape copies what it reads.
 """

@@ -1,8 +1,4 @@
-"""KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries.
-
-"The library" is confluent-kafka, and librdkafka below it. `calls.allowance()` is the number of seconds that the
-application's current call may still wait for the cluster.
-"""
+"""KafkaCluster: creates a connection's confluent-kafka clients, and sends admin requests with retries."""
 
 import re
 import struct

@@ -3,7 +3,7 @@
 The client library has one queue for all partitions, in the order of arrival. Records that were produced one by one
 alternate between partitions there, so batches can be formed only after they are sorted by partition.
 
-A *run* is a sequence of consecutive records of one partition. The partitions take *turns* in being delivered.
+The partitions are delivered in rotation, one run at a time.
 """
 
 from bisect import bisect_left

@@ -1,8 +1,6 @@
 """`KafkaMember`: a member of a consumer group of a Kafka cluster. The key of a partition is its topic and number.
 
-A *run* is a sequence of records of one partition. A position is *confirmed* once the application has consumed the
-records before it. `ends` are the offsets at which a read stops; None if it follows the partitions. A topic is
-*replaced* if it was deleted, perhaps to be created again with the same name and another id.
+A *replaced topic* is one that was deleted, perhaps to be created again with the same name and another id.
 
 The member commits confirmed positions itself: at intervals, and before a partition is revoked. The client library's
 auto-commit is off, because it would commit the offsets of a deleted topic for a new one with the same name. The library
@@ -19,10 +17,10 @@ must poll for callbacks, and for other partitions if it can deliver none of its 
 records of a partition, which is *suspended*: not fetched until those records are the next to deliver.
 
 The member also applies `auto_offset_reset` itself, because the library would not tell what it skips. At an offset that
-is out of range, the library sends an event and stops the partition. It then refuses seeks, until that is *reassigned*.
+is out of range, the library sends an event and stops the partition. It then refuses seeks, until that is assigned
+again.
 
-A *worker* is a member in a pool of processes, and has lower limits on its memory. `calls.allowance()` is the number of
-seconds that the application's current call may still wait for the cluster. `backend.Member` documents public methods.
+The member of a pool's worker has lower limits on its memory. `backend.protocols.Member` documents the public methods.
 """
 
 import re

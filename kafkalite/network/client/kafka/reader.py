@@ -2,14 +2,13 @@
 
 It has a consumer of its own, which is assigned the partitions and joins no group. Fetched messages are sorted by
 partition. A partition is finished with its last record, or with the first one past its end, or when the cluster has
-nothing more: the last offsets may be those of control records. A *run* is a sequence of records of one partition.
+nothing more: the last offsets may be those of control records.
 
 The client library would continue at its offset in whatever log the topic's name refers to now. So the reader compares
 the topic's id before it delivers records. After a lost connection it also fetches the last record of each partition
 again, and compares it: a restored backup has the same id, and reuses offsets.
 
-A `Source` is a topic with the ranges to read. `calls.allowance()` is the number of seconds that the application's
-current call may still wait for the cluster.
+A `Source` is a topic with the ranges to read.
 """
 
 from collections import defaultdict, deque

@@ -4,8 +4,7 @@ The broker chooses how many records a poll acquires, and counts every release as
 not asked for, or has returned, stay in a buffer until their locks expire or the member leaves. The client polls again
 only after every record of the previous poll is acknowledged.
 
-"The API" is kafkalite's `ShareGroup`, which calls this member. An *exchange* sends its acknowledgements, and gives it
-the next records.
+"The API" is kafkalite's `ShareGroup`, which calls this member.
 """
 
 import threading
@@ -229,7 +228,7 @@ class KafkaShareMember:
     def _acknowledge(self, consumer: ShareConsumer, exchange: Exchange) -> None:
         """Send an exchange's acknowledgements, and record in it which of them were refused.
 
-        Kafka has no RETURN, so returned records go back to the front of the buffer. A record is *archived*, and never
+        Kafka has no RETURN, so returned records go back to the front of the buffer. A record is archived, and never
         delivered again, if it is rejected, or released after its last allowed delivery.
         """
         sent: list[tuple[TopicPartition, Acknowledgement]] = []

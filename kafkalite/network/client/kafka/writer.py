@@ -4,8 +4,8 @@ A single record, and a producer's batch, are produced as they are. Everything el
 transaction, which starts only when the commit does. Each call returns when all its records have a delivery report, so
 calls keep their order.
 
-If the commit of a transaction times out, it is *in doubt*: its client is kept, and repeats the commit before any later
-one. An *append* is the records of a commit for one partition.
+If the commit of a transaction times out, it is in doubt: its client is kept, and repeats the commit before any later
+one.
 
 A broker accepts any sequence from a producer that it does not know (KAFKA-15591). So if it refuses the first batch, as
 it does while it creates a partition, it may accept the second one. librdkafka concludes that both were stored, and

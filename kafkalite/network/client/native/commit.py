@@ -4,7 +4,7 @@ Each commit borrows a producer id, with that id's next epoch, and keeps both unt
 one commit in flight, and the server's receipt for that commit is never displaced. The id of a commit whose outcome
 stays unknown is never used for another one.
 
-Such a commit is *in doubt*: it may still be in the network, or in the server's queue. So before any later commit of the
+Such a commit is in doubt: it may still be in the network, or in the server's queue. So before any later commit of the
 connection, an empty attempt fences it: the server ignores earlier attempts from then on, and responds when all that it
 has admitted are published.
 

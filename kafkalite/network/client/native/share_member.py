@@ -3,9 +3,6 @@
 The member exists on the server as long as its own link does. When that link fails, or the leader changes, the group
 delivers the member's records again. The member then reports its acknowledgements as refused instead of resending them,
 and joins under a new id when it next needs records.
-
-An *exchange* sends acknowledgements and acquires records in one request. The member holds a lock on each record that
-it has acquired. The *ends* of a read are the offsets at which it stops, by partition.
 """
 
 import math

@@ -1,9 +1,7 @@
 """Commit, version 1: authorize and validate each commit, then queue it (`server.logs.commits`).
 
-This is the API through which kafkalite's own client writes. A *commit* is stored atomically. It may have batches, group
-offsets, *cancellations* of scheduled records, *expectations* about the last record of a key, and the *claim* of a
-transactional id. A *repeat* is a commit that an earlier attempt has already stored. A *dead letter* is the copy of a
-record that could not be processed.
+This is the API through which kafkalite's own client writes. A commit may have batches, group offsets, cancellations of
+scheduled records, expectations, and the claim of a transactional id.
 
 Batches and cancellations need WRITE on their topic. Offsets need READ on their group and topic, as in TxnOffsetCommit.
 An expectation needs READ on its topic, because a conflict reveals whether a key exists.

@@ -2,9 +2,6 @@
 
 A connection has at most one member, and closing it releases the member's records. Permissions are checked in every
 request. WAIT acquires nothing and may use any connection, so acknowledgements never queue behind it.
-
-An *exchange* writes a member's acknowledgements, and then acquires records for it. A *dead letter* is the copy of a
-record that could not be processed. The *ends* are the offsets at which a read stops.
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,6 @@
 """The classic groups that a server serves: each is a state machine (`classic_state_machine`), recorded in the store.
 
-Only one process serves a store, so there is only one `ClassicGroups`. It keeps the *active* groups, which have members
+Only one process serves a store, so there is only one `ClassicGroups`. It keeps the groups in memory that have members
 or will have some soon. A group is recorded at its first JoinGroup, and before the responses that depend on it are sent.
 If that fails, all its members must rejoin, and the group is loaded from its last record. After a restart its members
 have a full session timeout to return.

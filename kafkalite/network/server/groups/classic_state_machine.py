@@ -1,7 +1,6 @@
 """The classic group: the JoinGroup and SyncGroup protocol, as a pure state machine (KIP-62, KIP-345, KIP-394).
 
-The group collects its members and numbers each rebalance: its *generation*. One member, the leader, computes the
-assignments. A *static* member has an instance id, with which it keeps its assignment across a restart. This module
+The group collects its members for each generation. One of them, the group leader, computes the assignments. This module
 does not read the protocol type, metadata and assignments: Kafka Connect and schema registries assign things other than
 partitions.
 

@@ -1,12 +1,12 @@
 """Changes the type of a group that has members, like Kafka with `group.consumer.migration.policy=bidirectional`.
 
-*Upgrade.* When a member with the consumer protocol joins a classic group, the classic members move into a consumer
-group, with all partitions that they may be reading (`classic_members`). An embedded member cannot do that, because only
-the server can hold those members' files. It joins the consumer group and waits, without a target assignment
+Upgrade: when a member with the consumer protocol joins a classic group, the classic members move into a consumer group,
+with all partitions that they may be reading (`classic_members`). An embedded member cannot do that, because only the
+server can hold those members' files. It joins the consumer group and waits, without a target assignment
 (`classic_log`). The server notices that at the classic group's next request or deadline.
 
-*Downgrade.* When only classic members remain, they become a classic group that starts with a rebalance, so that their
-own assignor applies again. Unlike Kafka, this waits until they all have the same generation. A member with another one
+Downgrade: when only classic members remain, they become a classic group that starts with a rebalance, so that their own
+assignor applies again. Unlike Kafka, this waits until they all have the same generation. A member with another one
 would be fenced, and could not commit what it has read.
 
 Each change is one transaction, and a member keeps its id and its generation.

@@ -5,9 +5,9 @@ share one queue. A member has a file, as each embedded member has: when the serv
 released.
 
 A Kafka client skips the records of a batch that it has not acquired. So batches are sent as they are stored. Control
-records and aborted transactions, which the client would not see, are finished here. A *merged* batch is a copy of many
-small batches in one, made by the cleaner or by a fetch. Each of its records counts toward the limits as a batch of its
-own, so that merging does not give a member more work.
+records and aborted transactions, which the client would not see, are finished here. The cleaner or a fetch may have
+merged small batches. Each record of a merged batch counts toward the limits as a batch of its own, so that merging does
+not give a member more work.
 """
 
 import functools

@@ -1,7 +1,7 @@
 """The `--http-port` of `kafkalite serve` and `kafkalite cluster run`: /healthz, /readyz and /metrics.
 
-The port outlives the store and the server, so each request asks for the current `BrokerState`. The probes need no
-login. /metrics has the access rule of `metrics_server`, applied with the users of that state's store. This module
+The port outlives the store and the server, so each request asks for the current `BrokerState`. The health probes need
+no login. /metrics has the access rule of `metrics_server`, applied with the users of that state's store. This module
 needs the extra `metrics`.
 """
 

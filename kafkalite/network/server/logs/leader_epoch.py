@@ -2,8 +2,8 @@
 
 All partitions of a store have the same epoch, the journal's era. It increases when the store is recovered after a power
 failure: only then can records be lost, and only unflushed ones. In a replicated store it increases with each new
-leader. A client that sends a different epoch gets an error. It then refreshes its metadata, and compares its position
-with the end of the epoch that it read last.
+leader. A client that sends a different epoch gets an error. It then refreshes its metadata, and compares its consumer
+position with the end of the epoch that it read last.
 """
 
 from typing import Final

@@ -412,7 +412,7 @@ class PartitionLogs:
     ) -> tuple[bytes | memoryview, int]:
         """Convert the batch of `rows[index]`. Return it, and the number of later batches that were added to it.
 
-        Consecutive tiny batches, a *run*, are joined into one. A run lies within the requested offsets, so the runs of
+        Consecutive tiny batches, a run, are joined into one. A run lies within the requested offsets, so the runs of
         a share consumer's ranges never overlap.
         """
         may_join = conversion.is_tiny(batch) and envelope.parse(batch).base_offset >= fetch_range.offset

@@ -1,8 +1,8 @@
 """Transactions of Kafka clients: events of the state machine, each in one commit.
 
-The state is in the index, and each step reads it there under WRITE, the store's write lock. So nothing is lost with the
-server, and an embedded producer may fence a Kafka client, or be fenced. This process only remembers which transactional
-ids may have an open transaction: only the server opens them.
+The state is in the index, and each step reads it there under WRITE. So nothing is lost with the server, and an embedded
+producer may fence a Kafka client, or be fenced. This process only remembers which transactional ids may have an open
+transaction: only the server opens them.
 
 In the first version of the protocol a client adds partitions and groups to its transaction, then uses them. In the
 second one, KIP-890, it just uses them (`may_begin`), and every transaction has its own epoch.

@@ -5,7 +5,7 @@
 
 Both use the same credentials (`storage.access.users`). A connection has one attempt. Neither the responses nor their
 timing reveal whether a user exists: an unknown name gets a *decoy*, a credential that no password matches. After
-SaslHandshake 0, the messages are *bare*: they have no request header.
+SaslHandshake 0, the messages have no request header.
 
 With `connections_max_reauth_ms` a login expires. Clients then log in again, on the same connection (KIP-368).
 Unlike in Kafka, a login also ends when its user is deleted: each request checks that, and so does the listener.
