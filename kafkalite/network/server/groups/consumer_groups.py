@@ -76,7 +76,7 @@ RECONNECT_MS: Final = 3000
 
 
 class TopicAccess(NamedTuple):
-    """The topics that a client may describe, as of a catalog epoch."""
+    """The topics that a client may describe, as of a catalog version."""
 
     catalog_version: int
     allows: Callable[[str], bool]
@@ -87,7 +87,7 @@ class TopicAccess(NamedTuple):
 class _Match(NamedTuple):
     """When a client's pattern was last matched."""
 
-    epoch: int = -1
+    catalog_version: int = -1
     """The catalog's version."""
     since: int = 0
     """Where to look for new topics; see `Snapshot.topics_since`."""
@@ -531,7 +531,7 @@ class ConsumerGroups:
 
         gained = set(subscription.get("matching", ())) - set(client.subscription.get("matching", ()))
         if gained:
-            self._share(client, gained, match.epoch)
+            self._share(client, gained, match.catalog_version)
         member.join(names, (regex,) if regex else ())
         client.subscription = subscription
         client.match = match
@@ -542,32 +542,37 @@ class ConsumerGroups:
     ) -> _Match:
         """Bring the key `matching` of a client's new `subscription` up to date. Return when it was matched."""
         if access is None:
-            epoch = self._engine.positions().catalog
+            catalog_version = self._engine.positions().catalog
             access_version = None
         else:
-            epoch = access.catalog_version
+            catalog_version = access.catalog_version
             access_version = access.version
 
         match = client.match
         if regex != client.subscription.get("subscribed_topic_regex") or access_version != match.access_version:
             match = _Match()
             subscription["matching"] = ()
-        if epoch == match.epoch:
+        if catalog_version == match.catalog_version:
             return match
 
         since, names = self._engine.read(Snapshot.topics_since, match.since, subscription["matching"])
         allowed = names if access is None else filter(access.allows, names)
         subscription["matching"] = matching(regex, allowed)
-        return _Match(epoch, since, access_version)
+        return _Match(catalog_version, since, access_version)
 
-    def _share(self, client: ClientMember, topics: Iterable[str], epoch: int) -> None:
-        """Subscribe a client to new topics, together with the others whose patterns match them at this epoch."""
+    def _share(self, client: ClientMember, topics: Iterable[str], catalog_version: int) -> None:
+        """Subscribe a client to new topics, together with the others whose patterns match them in this version."""
         member = client.membership
         deadline = clock.Deadline(MAX_MATCH_SECONDS)
         added = {member.member_id: topics} if member.epoch else {}
         for other in self.clients(member.group_id):
             regex = other.subscription.get("subscribed_topic_regex")
-            if regex and other is not client and other.match.epoch != epoch and not deadline.passed():
+            if (
+                regex
+                and other is not client
+                and other.match.catalog_version != catalog_version
+                and not deadline.passed()
+            ):
                 with contextlib.suppress(RefusalError):  # its own heartbeat gets the error
                     added[other.membership.member_id] = matching(regex, topics)
                     other.must_sync = True
