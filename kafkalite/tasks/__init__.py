@@ -27,7 +27,7 @@ Names and statuses are those of `django.tasks`. From the bottom up:
 The API is on top of both. `kafkalite.contrib.django` is another one.
 
     conversion    converts one value by its annotation
-    decorators    which arguments a function's decorators supply
+    decorators    calls a function whose decorators may supply arguments
     signature     converts arguments and results by a function's annotations
     result        `TaskResult`
     task          `Task`, whose `options` are checked as Django's are

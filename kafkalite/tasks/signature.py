@@ -5,8 +5,6 @@ Python permits. So a deploy may reorder parameters, or add one with a default. `
 
 A return value arrives after the work, so it is stored even if it does not match its annotation. If it cannot be
 stored, `{"$not_stored": "the reason"}` takes its place. Both are errors only for whoever reads the result.
-
-A decorator is *opaque* if its source does not show which arguments it supplies to the function (`decorators`).
 """
 
 import inspect
@@ -29,7 +27,6 @@ from kafkalite.formats.serde.hints import class_of, is_model, members, walk
 from kafkalite.formats.serde.validation import parts_of
 from kafkalite.runtime import interrupts
 from kafkalite.tasks.conversion import codec_of, json_form
-from kafkalite.tasks.decorators import Supplied, supplied_arguments
 from kafkalite.tasks.logs import rarely
 from kafkalite.tasks.state import MAX_VALUE_BYTES, limited
 
@@ -48,9 +45,9 @@ class _Arguments(msgspec.Struct, array_like=True):
     unset: dict[str, set[str]] = {}
     """The fields of Pydantic models that were not set, by path, so that `exclude_unset` works in a task."""
     skipped_count: int = 0
-    """With an opaque decorator, how many leading parameters were left for it to supply."""
+    """With a decorator, how many leading parameters were left for it to supply."""
     positional_count: int | None = None
-    """With an opaque decorator, how many arguments were passed by position. It gets them in the same way."""
+    """With a decorator, how many arguments were passed by position. It gets them in the same way."""
 
 
 _decode_arguments: Final = msgspec.json.Decoder(_Arguments).decode
@@ -77,10 +74,9 @@ class Signature:
         self._type_of = cache(self._resolve)
         """Returns the `_Type` of a parameter by its name, or that of `_RETURN`."""
 
-        supplied = supplied_arguments(function)
-        self.is_opaque = supplied is None
+        self.is_decorated = hasattr(function, "__wrapped__")
         """Whether a decorator may supply any of the parameters."""
-        self._signature = _without(inspect.signature(function), supplied or Supplied())
+        self._signature = inspect.signature(function)
         if takes_context:
             self._remove_context()
 
@@ -93,17 +89,17 @@ class Signature:
         try:
             self._signature.bind_partial(None)
         except TypeError:
-            if not self.is_opaque:
+            if not self.is_decorated:
                 raise ConfigError(
                     f"task {self._name}{self._signature} has takes_context=True: add a first parameter for the context"
                 ) from None
-        self._signature = _without(self._signature, Supplied(leading_count=1))
+        self._signature = _without_leading(self._signature, 1)
 
     # Annotations
 
     def required_parameters(self) -> list[str]:
         """Return the names of the parameters that every call is known to need."""
-        if self.is_opaque:
+        if self.is_decorated:
             return []
         return [
             parameter.name
@@ -156,8 +152,8 @@ class Signature:
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Convert the arguments of a call. Raises `SerializationError`, or `ConfigError` for an unsupported type."""
-        if self.is_opaque:
-            return self._encode_for_opaque(args, kwargs)
+        if self.is_decorated:
+            return self._encode_for_decorated(args, kwargs)
 
         names = self._signature.parameters
         needs_binding = kwargs or len(args) != len(names) or not self._has_plain_parameters
@@ -170,7 +166,7 @@ class Signature:
             return msgspec.json.encode((stored.args, stored.kwargs, stored.unset))
         return msgspec.json.encode((stored.args, stored.kwargs))
 
-    def _encode_for_opaque(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    def _encode_for_decorated(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Find parameters whose types fit the arguments, since the decorator may put its own before them.
 
         Even if they are the wrong ones, the worker passes equal values in the same positions.
@@ -198,10 +194,10 @@ class Signature:
         raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], skipped_count: int = 0) -> BoundArguments:
-        """Match arguments to parameters. An opaque decorator is assumed to supply the first `skipped_count` ones."""
+        """Match arguments to parameters. A decorator is assumed to supply the first `skipped_count` ones."""
         try:
-            if self.is_opaque:
-                return _without(self._signature, Supplied(skipped_count)).bind_partial(*args, **kwargs)
+            if self.is_decorated:
+                return _without_leading(self._signature, skipped_count).bind_partial(*args, **kwargs)
             if kwargs.keys() - self._signature.parameters.keys():
                 # Report a misspelled argument, instead of the one that is missing because of it.
                 self._signature.bind_partial(*args, **kwargs)
@@ -322,20 +318,13 @@ def _check_stored(result: Raw) -> None:
         raise DeserializationError(str(msgspec.json.decode(result)[_NOT_STORED]))
 
 
-def _without(signature: inspect.Signature, supplied: Supplied) -> inspect.Signature:
-    """Return the parameters that are left for the caller."""
-    parameters = []
-    follows_keyword = False
-    for position, parameter in enumerate(signature.parameters.values()):
-        if position < supplied.leading_count and parameter.kind in _POSITIONAL:
-            continue
-        if parameter.name in supplied.keywords and parameter.kind not in _VARIADIC:
-            follows_keyword = True
-        elif not follows_keyword or parameter.kind is Parameter.VAR_KEYWORD:
-            parameters.append(parameter)
-        elif parameter.kind is not Parameter.VAR_POSITIONAL:
-            # By position, its argument would go to the supplied parameter before it.
-            parameters.append(parameter.replace(kind=Parameter.KEYWORD_ONLY))
+def _without_leading(signature: inspect.Signature, count: int) -> inspect.Signature:
+    """Return the parameters that are left for the caller after `count` positional arguments."""
+    parameters = [
+        parameter
+        for position, parameter in enumerate(signature.parameters.values())
+        if position >= count or parameter.kind not in _POSITIONAL
+    ]
     return signature.replace(parameters=parameters)
 
 

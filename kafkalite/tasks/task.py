@@ -24,7 +24,7 @@ from kafkalite.runtime import interrupts
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.system.loop.threads import in_this_context
 from kafkalite.tasks.context import TaskContext, task_transactions
-from kafkalite.tasks.decorators import call_opaque
+from kafkalite.tasks.decorators import call_decorated
 from kafkalite.tasks.options import check_options, is_async_transaction
 from kafkalite.tasks.result import Application, TaskResult
 from kafkalite.tasks.signature import Signature
@@ -218,8 +218,8 @@ class Task(Generic[P, R], metaclass=AnswersHabits):
 
         def call_function(context: TaskContext) -> object:
             all_args = [context, *args] if self._takes_context else args
-            if self._signature.is_opaque:
-                return call_opaque(self.func, *all_args, **kwargs)
+            if self._signature.is_decorated:
+                return call_decorated(self.func, *all_args, **kwargs)
             return self.func(*all_args, **kwargs)
 
         return Call(

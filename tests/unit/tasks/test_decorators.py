@@ -35,28 +35,10 @@ def first(function: Any) -> Any:
     return wrapper
 
 
-def opaque_first(function: Any) -> Any:
-    @functools.wraps(function)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        args = (Database(), *args)
-        return function(*args, **kwargs)
-
-    return wrapper
-
-
 def by_keyword(function: Any) -> Any:
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         return function(*args, database=Database(), **kwargs)
-
-    return wrapper
-
-
-def opaque_by_keyword(function: Any) -> Any:
-    @functools.wraps(function)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        kwargs.setdefault("database", Database())
-        return function(*args, **kwargs)
 
     return wrapper
 
@@ -70,10 +52,7 @@ async def in_the_middle(day: date, database: Database, extra: int = 0) -> int:
 
 
 @pytest.mark.real_time
-@pytest.mark.parametrize(
-    "function",
-    [first(leading), opaque_first(leading), pass_through(by_keyword(in_the_middle)), opaque_by_keyword(in_the_middle)],
-)
+@pytest.mark.parametrize("function", [first(leading), pass_through(by_keyword(in_the_middle))])
 def test_a_decorator_supplies_an_argument(app: Tasks, function: Any) -> None:
     task = declare(app, function)
     results = [task.enqueue(DAY), task.enqueue(day=DAY), task.enqueue(DAY, extra=1)]
@@ -86,12 +65,11 @@ def test_a_decorator_supplies_an_argument(app: Tasks, function: Any) -> None:
         task.enqueue("tomorrow")
 
 
-@pytest.mark.parametrize("decorator", [first, opaque_first])
-def test_a_decorator_works_with_a_context_and_cron(app: Tasks, decorator: Any) -> None:
+def test_a_decorator_works_with_a_context_and_cron(app: Tasks) -> None:
     def job(database: Database, context: TaskContext, day: date = DAY) -> int:
         return context.attempt + day.day
 
-    task = declare(app, decorator(job), takes_context=True, cron="0 3 * * *")
+    task = declare(app, first(job), takes_context=True, cron="0 3 * * *")
     results = [task.enqueue(), task.enqueue(date(2013, 1, 5))]
 
     app.run_due()
@@ -99,15 +77,15 @@ def test_a_decorator_works_with_a_context_and_cron(app: Tasks, decorator: Any) -
     assert [result.get(0) for result in results] == [3, 6]
 
 
-def test_a_pass_through_decorator_keeps_the_checks(app: Tasks) -> None:
+def test_an_unknown_argument_of_a_decorated_task_is_refused(app: Tasks) -> None:
     task = declare(app, pass_through(lambda user, day: None))
 
-    with pytest.raises(SerializationError, match=r"missing .* 'day'"):
-        task.enqueue(7)
+    with pytest.raises(SerializationError, match="'month'"):
+        task.enqueue(7, month=1)
 
 
-def test_an_argument_that_an_opaque_decorator_does_not_supply_blocks_the_task(app: Tasks) -> None:
-    result = declare(app, opaque_first(leading)).enqueue()
+def test_an_argument_that_a_decorator_does_not_supply_blocks_the_task(app: Tasks) -> None:
+    result = declare(app, first(leading)).enqueue()
 
     app.run_due()
 
