@@ -27,7 +27,7 @@ from kafkalite.runtime.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system import clock
 from kafkalite.tasks import topics as task_topics
-from kafkalite.tasks.counting import failed_count
+from kafkalite.tasks.counting import capped_failed_count
 
 with Extra("kafkalite.metrics", "metrics", error=ModuleNotFoundError):
     from prometheus_client.metrics_core import Metric
@@ -60,7 +60,8 @@ FAMILIES: Final = {
     "kafkalite_consumergroup_oldest_record_age_seconds": ("gauge", "Age of a topic's oldest unprocessed record."),
     "kafkalite_consumergroup_stalled_seconds": ("gauge", "Time without progress if a group is stalled; otherwise 0."),
     "kafkalite_tasks_waiting": ("gauge", "Tasks that are due, and that no worker has taken."),
-    "kafkalite_tasks_failed": ("gauge", "Tasks that have failed, until they are retried or their results expire."),
+    "kafkalite_tasks_failed": ("gauge", "Tasks that have failed, until they are retried or expire; capped at 10,000."),
+    "kafkalite_tasks_failed_capped": ("gauge", "1 if more tasks have failed than kafkalite_tasks_failed counts."),
     "kafka_log_logflushstats_logflushrateandtimems": (
         "summary",
         "Number of flushes, and their duration in milliseconds.",
@@ -195,7 +196,7 @@ def _delay_samples(group: GroupInfo) -> Iterator[_Sample]:
 
 
 def _task_samples(store: Store, partitions: Sequence[PartitionStats], groups: Sequence[GroupInfo]) -> Iterator[_Sample]:
-    """Yield the waiting and the failed tasks of each application, without reading any task."""
+    """Yield the waiting and the failed tasks of each application. Only the failed ones are read."""
     topic_names = {stats.topic for stats in partitions}
     for prefix in task_topics.prefixes(store):
         queues = task_topics.queue_topics(prefix, topic_names)
@@ -216,7 +217,9 @@ def _task_samples(store: Store, partitions: Sequence[PartitionStats], groups: Se
         # hold tasks, but it can have a mirror's copies of their topics.
         with suppress(StorePermissionError, UnknownTopicError, UnsupportedError):
             topics = task_topics.TaskTopics(store, prefix, result_ttl=None)
-            yield "kafkalite_tasks_failed", {"prefix": prefix}, failed_count(topics)
+            failed_count, is_capped = capped_failed_count(topics)
+            yield "kafkalite_tasks_failed", {"prefix": prefix}, failed_count
+            yield "kafkalite_tasks_failed_capped", {"prefix": prefix}, int(is_capped)
 
 
 def _available_count(progress: GroupPartition) -> int:

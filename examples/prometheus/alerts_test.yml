@@ -323,6 +323,19 @@ tests:
           - exp_labels: {severity: warning, job: kafkalite-shop, prefix: tasks}
             exp_annotations:
               summary: tasks has 2 newly failed tasks. Run kafkalite tasks list.
+  - name: more failed tasks than are counted
+    interval: 1m
+    input_series:
+      - series: 'kafkalite_tasks_failed_capped{job="kafkalite-shop", prefix="tasks"}'
+        values: 0x4 1x30
+    alert_rule_test:
+      - {alertname: KafkaliteTooManyFailedTasks, eval_time: 4m, exp_alerts: []}
+      - alertname: KafkaliteTooManyFailedTasks
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kafkalite-shop, prefix: tasks}
+            exp_annotations:
+              summary: tasks has too many failed tasks to count new ones. Run kafkalite tasks list.
   - name: a queue that never empties
     interval: 1m
     input_series:

@@ -1,12 +1,15 @@
 """The page of background tasks."""
 
+from collections.abc import Iterator
 from itertools import islice
+from operator import attrgetter
 from typing import Final, Literal
 
 import kafkalite
 from kafkalite.console.listing import Row
-from kafkalite.tasks import display, topics
-from kafkalite.tasks.task_store import TaskStore
+from kafkalite.tasks import counting, display, topics
+from kafkalite.tasks.state import TaskState
+from kafkalite.tasks.task_store import TaskStore, has_name
 
 MAX_LISTED: Final = 200
 
@@ -29,11 +32,32 @@ class TaskOperations:
             return {}
 
         tasks = self._open(prefix or prefixes[0])
-        states = islice(tasks.find(status, name=name or None), MAX_LISTED)
+        backlog = counting.estimated_backlog(tasks.topics)
+        is_ready_estimated = backlog > counting.MAX_COUNTED
+        failed_count, is_failed_capped = counting.capped_failed_count(tasks.topics)
+        counts = {
+            "READY": backlog if is_ready_estimated else len(list(tasks.find("READY"))),
+            "RUNNING": len(list(tasks.find("RUNNING"))),
+            "SUCCESSFUL": len(tasks.topics.result_offsets("SUCCESSFUL")),
+            "FAILED": failed_count,
+        }
+
+        if status == "READY" and is_ready_estimated:
+            states = _last_in_queues(tasks, name or None)
+        else:
+            states = tasks.find(status, name=name or None)
         rows = [
-            [task.id, task.name[:200], task.time.isoformat(), task.reason[:300], task.is_canceled] for task in states
+            [task.id, task.name[:200], task.time.isoformat(), task.reason[:300], task.is_canceled]
+            for task in islice(states, MAX_LISTED)
         ]
-        return {"prefixes": prefixes, "prefix": tasks.prefix, "counts": tasks.counts(), "rows": rows}
+        return {
+            "prefixes": prefixes,
+            "prefix": tasks.prefix,
+            "counts": counts,
+            "is_ready_estimated": is_ready_estimated,
+            "is_failed_capped": is_failed_capped,
+            "rows": rows,
+        }
 
     def task(self, prefix: str, task_id: str) -> Row:
         """Describe a task."""
@@ -49,3 +73,18 @@ class TaskOperations:
         if action == "retry":
             return len([task_id for task_id in ids if tasks.retry(task_id) == task_id])
         return len([task_id for task_id in ids if tasks.cancel(task_id)])
+
+
+def _last_in_queues(tasks: TaskStore, name: str | None) -> Iterator[TaskState]:
+    """Yield the READY tasks among the last `MAX_LISTED` of each queue, newest first, without reading the backlog."""
+    records = []
+    for queue in tasks.topics.existing_queues():
+        start = max(queue.beginning_offsets()[0], queue.end_offsets()[0] - MAX_LISTED)
+        records += list(queue.read(0, start=start))
+    records.sort(key=attrgetter("timestamp_ms", "offset"), reverse=True)
+
+    # A task that was retried can have several records.
+    for task_id in dict.fromkeys(map(topics.id_of, records)):
+        task = tasks.unfinished(task_id)
+        if task is not None and task.state.status == "READY" and has_name(task.state, name):
+            yield task.state

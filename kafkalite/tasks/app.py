@@ -215,7 +215,10 @@ class Tasks(metaclass=AnswersHabits):
         return self.task_store.find(*statuses, name=name, since=since, until=until)
 
     def counts(self) -> dict[Status, int]:
-        """Count the tasks, without reading them. While workers are busy, the numbers can be off by a few.
+        """Count the tasks. This reads all unfinished and failed ones, so its time grows with their number.
+
+        The numbers are exact, except that a task that finishes or is retried during the call can be counted twice or
+        missed.
 
         Returns:
             The number for each of the four statuses.

@@ -16,7 +16,7 @@ from kafkalite.tasks.topics import level_of
 def describe(tasks: TaskStore, state: TaskState) -> dict[str, Any]:
     """Return a task as JSON values. The arguments and the return value are JSON text."""
     fields: dict[str, Any] = {"prefix": tasks.prefix, "status": state.status, "queue_name": state.queue_name}
-    shown_state = replace(state, arguments=NULL, return_value=NULL, schedule_id=None, marker_id=None, has_lease=False)
+    shown_state = replace(state, arguments=NULL, return_value=NULL, schedule_id=None, has_lease=False)
     fields.update(msgspec.to_builtins(shown_state))
 
     if state.headers:

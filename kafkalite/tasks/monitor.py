@@ -18,7 +18,7 @@ from kafkalite import KafkaliteError, OffsetConflictError
 from kafkalite.errors import ClosedError
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.tasks import counting, leases, retention, running
+from kafkalite.tasks import leases, retention, running
 from kafkalite.tasks.logs import logger, rarely
 from kafkalite.tasks.queues import Subscription
 from kafkalite.tasks.state import canceled
@@ -70,7 +70,7 @@ class Monitor:
         try:
             self._repeat("stop canceled tasks", TICK_SECONDS, self._check_jobs, runs_at_end=True)
             self._repeat("look for new queues", QUEUES_SECONDS, self._find_queues)
-            self._repeat("maintain the counts", MAINTENANCE_SECONDS, self._maintain)
+            self._repeat("maintain the topics", MAINTENANCE_SECONDS, self._maintain)
             self._repeat("apply result_ttl to stored arguments", MAINTENANCE_SECONDS, self._reschedule_arguments)
             self._repeat("check leases", leases.OBSERVE_SECONDS, leases.LeaseObserver(self._tasks).check)
             if self._tasks.is_remote:
@@ -169,14 +169,9 @@ class Monitor:
             self._tasks.save(task, replace(task.state, has_lease=False))
 
     def _maintain(self) -> None:
-        """Clean up the records by which tasks are counted. Once a `RENEWAL_PERIOD`, renew the settings and recount."""
-        topics = self._tasks.topics
-        counting.remove_expired_markers(topics)
-        running.remove_idle_slots(topics)
+        """Remove the idle slots. Once a `RENEWAL_PERIOD`, renew the settings."""
+        running.remove_idle_slots(self._tasks.topics)
 
-        is_review_due = self._next_review.passed()
-        if is_review_due:
+        if self._next_review.passed():
             self._next_review = Deadline(retention.RENEWAL_PERIOD.total_seconds())
             self._tasks.apply_settings(self._names)
-        if is_review_due or counting.stored_correction(topics) is None:
-            counting.recount(topics)

@@ -83,7 +83,6 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
         generation: How many times `TaskResult.retry` has enqueued it again.
         is_timed_out: Whether its worker is being killed for a timeout.
         schedule_id: The scheduled record that puts it in its queue, or that deletes its arguments once it has expired.
-        marker_id: The scheduled record by which a FAILED task is counted.
         has_lease: Whether its worker is connected to a server, and may still be running it without that connection.
         headers: Pairs of name and value that interceptors added when it was enqueued, such as its trace context.
     """
@@ -115,7 +114,6 @@ class TaskState(msgspec.Struct, frozen=True, omit_defaults=True):
     generation: Count = 0
     is_timed_out: bool = False
     schedule_id: Id | None = None
-    marker_id: Id | None = None
     has_lease: bool = False
     headers: tuple[tuple[str, bytes | None], ...] = ()
 

@@ -37,7 +37,7 @@ from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
 from kafkalite.tasks import counting, retention, unique_keys
 from kafkalite.tasks.participant import TaskParticipant
-from kafkalite.tasks.running import Slots
+from kafkalite.tasks.running import Slots, running_tasks
 from kafkalite.tasks.state import NULL, Status, TaskState, canceled, decode, encode, now, seconds_until_due
 from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
 from kafkalite.tasks.waiting import Waiters
@@ -57,6 +57,11 @@ INTERRUPTIONS: Final = ("interruptions",)
 
 def _queue_value(state: TaskState) -> bytes:
     return f"{state.generation} {state.name}".encode()
+
+
+def has_name(state: TaskState, name: str | None) -> bool:
+    """Return whether a task has a name, which may lack its module. None matches every task."""
+    return name is None or f".{state.name}".endswith(f".{name}")
 
 
 class TaskId:
@@ -87,10 +92,6 @@ class TaskStore:
         self.free_space = FREE_SPACE
         self._slots = Slots()
         self._waiters = Waiters(self.topics, is_remote=self.is_remote)
-
-        with store.autocommit(), suppress(KafkaliteError):  # This process may have no right to write.
-            if self.topics.states.end_offsets()[0] == 0:
-                counting.recount(self.topics)
 
     @cached_property
     def astore(self) -> "kafkalite.aio.Store":
@@ -162,16 +163,15 @@ class TaskStore:
             raise ConfigError(f"statuses={statuses!r} is not valid: pass one or more of {get_args(Status)}")
 
         def is_selected(state: TaskState) -> bool:
-            has_name = name is None or f".{state.name}".endswith(f".{name}")
             is_too_old = since is not None and state.time < since
             is_too_new = until is not None and state.time >= until
-            return state.status in statuses and has_name and not is_too_old and not is_too_new
+            return state.status in statuses and has_name(state, name) and not is_too_old and not is_too_new
 
         unfinished: list[TaskState] = []
         if "READY" in statuses:
             unfinished = list(self.topics.all_unfinished())
         elif "RUNNING" in statuses:
-            unfinished = counting.running(self.topics)
+            unfinished = [task.state for task in running_tasks(self.topics)]
         unfinished.sort(key=attrgetter("time"))
 
         finished = [self.topics.finished(status, since) for status in self.topics.results if status in statuses]
@@ -248,7 +248,7 @@ class TaskStore:
                 participant.late_writes.append(partial(self._add_unique, state, task_id, can_run))
 
         if state.unique is None:
-            self._enqueue(tx, None, state)
+            self._enqueue(tx, state)
         return task_id
 
     async def try_add_async(self, state: TaskState) -> TaskId | None:
@@ -281,7 +281,7 @@ class TaskStore:
         holder = unique_keys.claim(self.topics, tx, state, can_run)
         if holder is None:
             task_id.value = state.id
-            self._enqueue(tx, None, state)
+            self._enqueue(tx, state)
             return
 
         task_id.value = holder.id
@@ -293,12 +293,10 @@ class TaskStore:
     def add_finished(self, state: TaskState) -> None:
         """Store a task that has got its final state before it was stored."""
         with self.transaction() as tx:
-            if state.status == "SUCCESSFUL":
-                self.topics.delete_entry(tx, counting.BASELINE)  # It has fewer records than `counting` expects.
-            self._write(tx, None, state, None)
+            self._write_result(tx, state)
 
-    def _enqueue(self, tx: Transaction, previous: TaskState | None, state: TaskState) -> None:
-        """Send a READY task's state and its queue record. `previous` is its FAILED state if this is a retry."""
+    def _enqueue(self, tx: Transaction, state: TaskState) -> None:
+        """Send a READY task's state and its queue record."""
         key = key_of(state.id)
         if len(state.arguments) > MAX_INLINE_BYTES:
             tx.send(self.topics.arguments, bytes(state.arguments), key=key, partition=0)
@@ -306,7 +304,7 @@ class TaskStore:
 
         value = _queue_value(state)
         delivery = tx.send(self.topics.queue_of(state), value, key=key, partition=0, deliver_at=state.run_after)
-        self._write(tx, previous, replace(state, schedule_id=delivery.schedule_id or None), None)
+        self._write(tx, replace(state, schedule_id=delivery.schedule_id or None), None)
 
     # Changing states
 
@@ -324,10 +322,10 @@ class TaskStore:
                 tx.send(self.topics.running, key_of(state.id), key=self._slots.reserve(state.id), partition=0)
             if interrupts_worker:
                 self.topics.set_entry(tx, INTERRUPTIONS, secrets.token_hex(8))
-            stored_state, delivery = self.save_in(tx, task, state)
+            delivery = self.save_in(tx, task, state)
 
         self.clean_up_after(state)
-        return Unfinished(stored_state, delivery.result().offset)
+        return Unfinished(state, delivery.result().offset)
 
     def _plain_change(self, task: Unfinished, state: TaskState) -> tuple[Write, Write] | None:
         """Return what `save` would send for the start or the success of a plain task, and otherwise None."""
@@ -353,26 +351,18 @@ class TaskStore:
         if state.is_finished:
             unique_keys.release(self.topics, state)
 
-    def save_in(
-        self, tx: Transaction, task: Unfinished, state: TaskState
-    ) -> tuple[TaskState, Delivery[RecordMetadata]]:
+    def save_in(self, tx: Transaction, task: Unfinished, state: TaskState) -> Delivery[RecordMetadata]:
         """Replace a task's state when a transaction commits, unless it has changed. This ignores its unique key."""
-        if task.state.is_finished:
-            # This state is not valid, so someone else has written it, whom `counting` does not know.
-            self.topics.delete_entry(tx, counting.BASELINE)
-        return self._write(tx, task.state, state, task.offset)
+        return self._write(tx, state, task.offset)
 
-    def _write(
-        self, tx: Transaction, previous: TaskState | None, state: TaskState, expected_offset: int | None
-    ) -> tuple[TaskState, Delivery[RecordMetadata]]:
-        """Send a task's next record of `unfinished`. Return it, after the state as it will be stored."""
-        state = replace(state, marker_id=counting.record_change(self.topics, tx, previous, state))
+    def _write(self, tx: Transaction, state: TaskState, expected_offset: int | None) -> Delivery[RecordMetadata]:
+        """Send a task's next record of `unfinished`, and its result if it is finished."""
         value = None if state.is_finished else encode(state)
         key = key_of(state.id)
         delivery = tx.send(self.topics.states, value, key=key, partition=0, expected_key_offset=expected_offset)
         if state.is_finished:
             self._write_result(tx, state)
-        return state, delivery
+        return delivery
 
     def _write_result(self, tx: Transaction, state: TaskState) -> None:
         """Send a final state to the topic of its status, and schedule the deletion of separately stored arguments."""
@@ -453,5 +443,5 @@ class TaskStore:
             tx.cancel(self.topics.arguments, deletion_id)
 
         tx.send(failed_topic, None, key=key, partition=0)
-        self._enqueue(tx, previous, state)
+        self._enqueue(tx, state)
         return task_id

@@ -6,7 +6,6 @@
     PREFIX.arguments                         those too large to copy with a state, until a scheduled tombstone
     PREFIX.keys                              *entries*: unique keys, the progress of cron, leases, and the like
     PREFIX.running                           the ids of the tasks that may be `running`
-    PREFIX.tally                             empty records, whose number `counting` uses
 
 The key of an entry is a JSON array whose first element is its kind. In the topics above it, the key is the task's id.
 The partition is always 0, so adding partitions does no harm.
@@ -17,7 +16,6 @@ import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
-from functools import cached_property
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -45,7 +43,6 @@ DELETE_RETENTION_MS: Final = 1000
 """Whoever waits for a task has this long to read its tombstone."""
 COMPACTION_LAG_MS: Final = 60_000
 """Most tasks are finished by then. Earlier compaction slows lookups, but a bounded store needs the space."""
-TALLY_RETENTION_MS: Final = 600_000
 PAGE_RECORDS: Final = 200
 
 
@@ -76,17 +73,10 @@ class TaskTopics:
         compaction_period_ms = max(MIN_COMPACTION_PERIOD_MS, retention_ms // COMPACTIONS_PER_TTL)
         self.arguments = self._open("arguments", **compacted, max_compaction_lag_ms=compaction_period_ms)
         self.keys = self._open("keys", **compacted)
+        self.running = self._open(
+            "running", key_index=True, cleanup_policy="compact", delete_retention_ms=DELETE_RETENTION_MS
+        )
         self.states = self._open("unfinished", **compacted, min_compaction_lag_ms=self.compaction_lag_ms())
-
-    @cached_property
-    def tally(self) -> Topic[bytes, Any]:
-        """This is opened on first use, because enqueuing needs no right to it."""
-        return self._open("tally", retention_ms=TALLY_RETENTION_MS)
-
-    @cached_property
-    def running(self) -> Topic[bytes, Any]:
-        """This is opened on first use too."""
-        return self._open("running", key_index=True, cleanup_policy="compact", delete_retention_ms=DELETE_RETENTION_MS)
 
     def _open(self, name: str, **settings: Any) -> Topic[bytes, Any]:
         try:
@@ -151,6 +141,10 @@ class TaskTopics:
     def existing_queue_topics(self) -> set[str]:
         """Return the names of the topics of all queues in the store."""
         return queue_topics(self.prefix, self.store.topics())
+
+    def existing_queues(self) -> list[Topic[bytes, Any]]:
+        """Open the topics of all queues in the store."""
+        return [without_interceptors(self.store.topic(name, create=False)) for name in self.existing_queue_topics()]
 
     # States
 

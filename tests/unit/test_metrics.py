@@ -88,6 +88,23 @@ def test_tasks_are_counted_at_a_cost_that_ignores_the_backlog(tmp_path: Path) ->
             assert_flat(small, cost_of(lambda: count("failed")), slack=20)  # The journal has another segment.
 
 
+@pytest.mark.parametrize(("failed_count", "capped"), [(2, 0), (3, 1)])
+def test_a_capped_count_is_marked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failed_count: int, capped: int
+) -> None:
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_COUNTED", 2)
+    with closing(Tasks(tmp_path / "jobs.klite")) as app:
+        registry = CollectorRegistry()
+        registry.register(StoreCollector(app.store))
+        task = declare(app, lambda: 1)
+
+        for _ in range(failed_count):
+            task.enqueue().cancel()
+
+        assert registry.get_sample_value("kafkalite_tasks_failed", {"prefix": "tasks"}) == 2
+        assert registry.get_sample_value("kafkalite_tasks_failed_capped", {"prefix": "tasks"}) == capped
+
+
 def test_a_scrape_of_a_closed_store_fails(open_store: Callable[..., kafkalite.Store], tmp_path: Path) -> None:
     store = open_store(tmp_path / "shop.klite")
     collector = StoreCollector(store)

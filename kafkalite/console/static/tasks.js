@@ -50,24 +50,25 @@ export function show(container, route) {
 
   route.poll("tasks", () => ({ status, prefix: route.path[1] ?? "", name: route.get("name") }), draw);
 
-  function draw({ prefixes, prefix, counts, rows }) {
+  function draw(page) {
+    const { prefixes, prefix, rows } = page;
     if (!prefixes) {
       patch(list, empty("This store has no tasks. ", code("kafkalite.tasks"), " and the Django backend create them."));
       return;
     }
     const tasks = rows.map(([id, name, at, reason, isCanceled]) => ({ id, name, at, reason, isCanceled }));
-    drawTabs(prefixes, prefix, counts);
+    drawTabs(prefixes, prefix, page);
     drawTools(prefix, tasks);
-    drawList(prefix, tasks);
+    drawList(prefix, tasks, status === "READY" && page.is_ready_estimated);
   }
 
-  function drawTabs(prefixes, prefix, counts) {
+  function drawTabs(prefixes, prefix, page) {
     const tab = (target, isCurrent, ...text) => h("a", { href: target, ariaCurrent: isCurrent ? "page" : null }, text);
     const applicationTabs = prefixes.map((tabPrefix) =>
       tab(href(["tasks", tabPrefix], { status }), tabPrefix === prefix, tabPrefix),
     );
     const statusTabs = Object.entries(TITLES).map(([tabStatus, title]) => {
-      const total = h("span", { className: "count" }, count(counts[tabStatus]));
+      const total = h("span", { className: "count" }, countText(page, tabStatus));
       return tab(href(["tasks", prefix], { status: tabStatus }), tabStatus === status, title, total);
     });
     patch(
@@ -90,8 +91,8 @@ export function show(container, route) {
     );
   }
 
-  function drawList(prefix, tasks) {
-    if (!tasks.length) {
+  function drawList(prefix, tasks, isPartial) {
+    if (!tasks.length && !isPartial) {
       const qualifier = route.get("name") ? " with this name" : "";
       patch(list, empty(`There are no ${TITLES[status].toLowerCase()} tasks${qualifier}.`));
       return;
@@ -103,17 +104,23 @@ export function show(container, route) {
       [isFinished ? "Finished" : "Enqueued", (task) => time(task.at)],
       ["ID", (task) => code(task.id), "wide"],
     ];
+    const scope = isPartial
+      ? `Too many tasks are ready to read them all. Only the last ${MAX_LISTED} of each queue were searched. `
+      : `These are the newest ${MAX_LISTED}. `;
     patch(
       list,
       table(columns, tasks, (task) => open(route, prefix, task.id).catch(showError)),
-      tasks.length === MAX_LISTED &&
-        note(
-          `These are the newest ${MAX_LISTED}. `,
-          code("kafkalite tasks"),
-          " lists, retries and cancels any number.",
-        ),
+      (isPartial || tasks.length === MAX_LISTED) &&
+        note(scope, code("kafkalite tasks"), " lists, retries and cancels any number."),
     );
   }
+}
+
+function countText(page, status) {
+  const text = count(page.counts[status]);
+  if (status === "READY" && page.is_ready_estimated) return `about ${text}`;
+  if (status === "FAILED" && page.is_failed_capped) return `over ${text}`;
+  return text;
 }
 
 function section(title, text) {

@@ -112,8 +112,8 @@ SQL_TOPIC: Final = "_sql"
 SCHEMAS_TOPIC: Final = "_schemas"
 TASK_TOPICS: Final = ("unfinished", "successful", "failed", "arguments", "keys")
 """The topics that every application with tasks has, after its prefix and a dot (`tasks.topics`)."""
-LAZY_TASK_TOPICS: Final = re.compile(r"running|tally|queue\..+\.(high|normal|low)")
-"""Those that it creates on first use."""
+OTHER_TASK_TOPICS: Final = re.compile(r"running|queue\..+\.(high|normal|low)")
+"""Its other topics."""
 
 _Record = tuple[int, int, bytes | None, bytes | None, HeaderTuple]
 """A row of `Columns`: offset, timestamp, key, value and headers. It is a plain tuple, because each record needs one."""
@@ -761,7 +761,7 @@ def _refuse_tasks(engine: Engine, name: str) -> None:
     for dot in re.finditer(r"\.", name):
         prefix = name[: dot.start()]
         suffix = name[dot.end() :]
-        has_task_suffix = suffix in TASK_TOPICS or LAZY_TASK_TOPICS.fullmatch(suffix) is not None
+        has_task_suffix = suffix in TASK_TOPICS or OTHER_TASK_TOPICS.fullmatch(suffix) is not None
         if has_task_suffix and all(engine.read(Snapshot.topic, f"{prefix}.{other}") for other in TASK_TOPICS):
             raise InvalidTopicError(
                 f"topic {name!r} belongs to the background tasks with the prefix {prefix!r}, which use only partition "

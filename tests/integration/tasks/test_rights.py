@@ -45,9 +45,9 @@ OPEN = {"DESCRIBE *", "DESCRIBE_CONFIGS *"}
 ENQUEUE = OPEN | {"WRITE queue.*", "WRITE unfinished", "WRITE arguments"}
 UNIQUE = ENQUEUE | {"READ keys", "WRITE keys", "READ unfinished", "READ arguments"}
 READ_RESULTS = OPEN | {"READ unfinished", "READ successful", "READ failed", "READ keys"}
-CANCEL = ENQUEUE | {"READ unfinished", "WRITE failed", "WRITE tally", "WRITE keys"}
+CANCEL = ENQUEUE | {"READ unfinished", "WRITE failed", "WRITE keys"}
 RETRY = ENQUEUE | {"READ unfinished", "READ successful", "READ failed", "READ arguments", "WRITE failed"}
-COUNT = OPEN | {"READ unfinished", "READ running", "READ keys", "READ failed"}
+COUNT = OPEN | {"READ unfinished", "READ failed"}
 MAKE_ROOM = ENQUEUE | {"READ successful", "READ arguments", "DELETE successful", "ALTER cluster"}
 WORK = {"READ *", "WRITE *", "CREATE *", "ALTER_CONFIGS *", "READ group"}
 

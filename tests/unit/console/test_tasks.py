@@ -1,7 +1,10 @@
 """The operations of the console's tasks page."""
 
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
+
+import pytest
 
 from kafkalite.console.tasks import TaskOperations
 from kafkalite.tasks import Tasks
@@ -21,3 +24,42 @@ def test_a_running_task_can_be_canceled(tmp_path: Path) -> None:
         assert result.state.reason in row
         assert "not stopped" in result.state.reason
         assert "waiting_for" in page.task("tasks", result.id)
+
+
+def test_a_large_backlog_is_not_read_and_hides_no_other_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_COUNTED", 2)
+    monkeypatch.delattr("kafkalite.tasks.topics.TaskTopics.all_unfinished")
+    with closing(Tasks(tmp_path / "jobs.klite")) as app:
+        task = declare(app, lambda: 1)
+        canceled, running, older, newer = (task.enqueue() for _ in range(4))
+        canceled.cancel()
+        lose_worker(app, running)
+        task.using(run_after=timedelta(days=1)).enqueue()
+
+        page = TaskOperations(app.store).tasks("READY", "", "")
+
+        assert page["counts"] == {"READY": 5, "RUNNING": 1, "SUCCESSFUL": 0, "FAILED": 1}
+        assert page["is_ready_estimated"]
+        assert not page["is_failed_capped"]
+        assert [row[0] for row in page["rows"]] == [newer.id, older.id]
+        assert TaskOperations(app.store).tasks("READY", "", "other")["rows"] == []
+
+
+def test_many_failures_are_capped_and_are_no_backlog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_COUNTED", 2)
+    with closing(Tasks(tmp_path / "jobs.klite")) as app:
+        task = declare(app, lambda: 1)
+        task.enqueue()
+        for _ in range(3):
+            task.enqueue().cancel()
+        with app.store.share_group("tasks", ["tasks.queue.default.normal"]) as worker:
+            waiting, *finished = worker.poll(max_records=4)
+            worker.defer(waiting, 600)
+            for record in finished:
+                worker.accept(record)
+
+        page = TaskOperations(app.store).tasks("FAILED", "", "")
+
+        assert page["counts"] == {"READY": 1, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 2}
+        assert page["is_failed_capped"]
+        assert not page["is_ready_estimated"]

@@ -283,7 +283,7 @@ def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manu
         manual_clock.advance(2 * 3600)
         store.compact()
         remaining_keys = [record.key for name in store.topics() for record in store.topic(name).read()]
-        assert remaining_keys == [b'["baseline"]'], "only the one record for counting tasks remains"
+        assert remaining_keys == []
 
 
 # Imports

@@ -1,5 +1,6 @@
-"""The counts and the list of running tasks are right, and cost the same in any store."""
+"""The counts and the list of running tasks are right, and a pool does not read the backlog."""
 
+import json
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -9,21 +10,19 @@ from typing import Any
 import pytest
 
 from kafkalite import Topic
-from kafkalite.tasks import Tasks, counting, pool
-from kafkalite.tasks.state import encode, new_state, succeeded
+from kafkalite.tasks import Tasks, pool
+from kafkalite.tasks.state import canceled, encode, new_state, succeeded
 from kafkalite.tasks.task_store import TaskStore
 from tests.kit.manual_clock import ManualClock
-from tests.unit.tasks.kit import DAY, LARGE_TEXT, declare, deliver, lose_worker
+from tests.unit.tasks.kit import LARGE_TEXT, declare, deliver, lose_worker
 from tests.unit.tasks.workload import Workload
 
 
 def test_counts_follow_a_model(app: Tasks, manual_clock: ManualClock, seed: int) -> None:
     Workload(app, manual_clock, seed).run(400)
 
-    assert counting.stored_correction(app.task_store.topics) == 0
 
-
-def test_a_recount_accounts_for_foreign_writes(app: Tasks, manual_clock: ManualClock, seed: int) -> None:
+def test_foreign_writes_are_counted(app: Tasks) -> None:
     topics = app.task_store.topics
     task = declare(app, lambda: 1)
     ready, running = (task.enqueue() for _ in range(2))
@@ -34,14 +33,10 @@ def test_a_recount_accounts_for_foreign_writes(app: Tasks, manual_clock: ManualC
         topics.states.append(None, key=result.id.encode())
     assert list(app.find("RUNNING")) == []
 
-    counting.recount(topics)
-
-    assert counting.stored_correction(topics)
     assert app.counts() == {"READY": 1, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 0}
-    Workload(app, manual_clock, seed).run(100)
 
 
-@pytest.mark.parametrize("name", ["tally", "running", "keys", "successful", "failed", "unfinished"])
+@pytest.mark.parametrize("name", ["running", "keys", "successful", "failed", "unfinished"])
 def test_counts_survive_the_deletion_of_a_topic(app: Tasks, manual_clock: ManualClock, seed: int, name: str) -> None:
     Workload(app, manual_clock, seed).run(40)
 
@@ -59,15 +54,12 @@ def test_a_task_that_is_stored_as_finished_is_counted(app: Tasks) -> None:
     assert app.counts() == {"READY": 1, "RUNNING": 0, "SUCCESSFUL": 1, "FAILED": 0}
 
 
-def test_only_the_markers_of_expired_tasks_are_removed(app: Tasks, manual_clock: ManualClock) -> None:
-    task = declare(app, lambda: 1)
-    for _ in range(2):
-        task.enqueue().cancel()
-        manual_clock.suspend(4 * DAY)
+def test_a_stored_state_with_an_unknown_field_is_valid(app: Tasks) -> None:
+    state = canceled(new_state("job", b"[[],{}]"))
+    value = encode(json.loads(encode(state)) | {"marker_id": "a"})
+    app.task_store.topics.results["FAILED"].append(value, key=state.id.encode())
 
-    counting.remove_expired_markers(app.task_store.topics)
-
-    assert app.task_store.topics.results["FAILED"].scheduled_count() == 1
+    assert list(app.find("FAILED")) == [state]
 
 
 def records_read(operation: Callable[[Tasks], object], app: Tasks) -> int:
@@ -115,7 +107,7 @@ def start_pool(app: Tasks) -> None:
         )
 
 
-@pytest.mark.parametrize("operation", [Tasks.counts, find_running, start_pool])
+@pytest.mark.parametrize("operation", [find_running, start_pool])
 def test_the_cost_does_not_depend_on_backlog_or_history(tmp_path: Path, operation: Callable[[Tasks], object]) -> None:
     costs = []
     for size in (2, 40):

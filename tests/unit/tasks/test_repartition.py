@@ -16,7 +16,7 @@ def test_every_topic_of_tasks_is_refused(tmp_path: Path) -> None:
     app = Tasks(path, prefix="my.jobs")
     declare(app, lambda: 1).enqueue()
     topics = app.task_store.topics
-    names = {topics.running.name, topics.tally.name, topics.queue("mail.out", "low").name}
+    names = {topics.queue("mail.out", "low").name}
     names.update(name for name in app.store.topics() if name.startswith("my.jobs."))
     app.close()
 

@@ -304,7 +304,6 @@ def test_a_malformed_state_fails_only_its_task(app: Tasks) -> None:
         {"failures": -1},
         {"run_after": "2013-01-01T00:00:00"},
         {"schedule_id": "a"},
-        {"marker_id": "a"},
         {"finished_at": "2013-01-01T00:00:00Z"},
     ]
 

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any, get_args
 
 from kafkalite import Defer, DoNotRetry, RetryAfter
-from kafkalite.tasks import TaskContext, TaskResult, Tasks, counting, retention, running
+from kafkalite.tasks import TaskContext, TaskResult, Tasks, retention, running
 from kafkalite.tasks.state import Status, now
 from tests.kit.manual_clock import ManualClock
 from tests.unit.tasks.kit import DAY, LARGE_TEXT, declare, deliver, lose_worker, redeployed
@@ -161,6 +161,4 @@ class Workload:
         self.app.store.compact()
 
         topics = self.app.task_store.topics
-        counting.remove_expired_markers(topics)
         running.remove_idle_slots(topics)
-        counting.recount(topics)
