@@ -175,10 +175,12 @@ class Signature:
         kwargs = {name: _listed(value) for name, value in kwargs.items()}
 
         bindings = {0: self._bind(args, kwargs)}
+        max_skipped = len(self._signature.parameters) - (len(args) if self._is_stored_by_name else 1)
         with suppress(SerializationError):
-            for skipped_count in range(1, len(self._signature.parameters) if args else 0):
+            for skipped_count in range(1, max_skipped + 1 if args else 0):
                 bindings[skipped_count] = self._bind(args, kwargs, skipped_count)
 
+        candidates: list[bytes] = []
         errors: list[Exception] = []
         for skipped_count in sorted(bindings, key=lambda count: _count_untyped(bindings[count])):
             try:
@@ -188,10 +190,22 @@ class Signature:
             else:
                 stored.skipped_count = skipped_count
                 stored.positional_count = len(args)
-                return msgspec.json.encode(stored)
+                candidates.append(msgspec.json.encode(stored))
 
-        # A parameter of an unsupported type is probably the decorator's, so a mismatch is the better explanation.
-        raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
+        if not candidates:
+            # A parameter of an unsupported type is probably the decorator's, so a mismatch is the better explanation.
+            raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
+        return self._most_faithful(candidates, args)
+
+    def _most_faithful(self, candidates: list[bytes], args: list[Any]) -> bytes:
+        """Prefer a stored call that keeps the types of `args`: the wrong parameter could turn 1 into 1.0."""
+        if len(candidates) > 1:
+            for candidate in candidates:
+                with suppress(DeserializationError):
+                    restored_args, _ = self.decode_arguments(candidate)
+                    if repr(restored_args) == repr(args):
+                        return candidate
+        return candidates[0]
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], skipped_count: int = 0) -> BoundArguments:
         """Match arguments to parameters. A decorator is assumed to supply the first `skipped_count` ones."""

@@ -91,3 +91,14 @@ def test_an_argument_that_a_decorator_does_not_supply_blocks_the_task(app: Tasks
 
     assert result.status == "READY"
     assert "missing 1 required positional argument: 'day'" in result.state.reason
+
+
+def test_an_argument_does_not_get_the_type_of_another_parameter(app: Tasks) -> None:
+    def job(user_id: Any, amount: float = 0) -> str:
+        return repr(user_id)
+
+    result = declare(app, pass_through(job)).enqueue(1)
+
+    app.run_due()
+
+    assert result.get(0) == "1"
