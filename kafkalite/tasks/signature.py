@@ -152,14 +152,14 @@ class Signature:
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Convert the arguments of a call. Raises `SerializationError`, or `ConfigError` for an unsupported type."""
-        if self.is_decorated:
-            return self._encode_for_decorated(args, kwargs)
-
         names = self._signature.parameters
         needs_binding = kwargs or len(args) != len(names) or not self._has_plain_parameters
         if not needs_binding and not self._has_models(names):
             encoded = {name: self._encode(name, value) for name, value in zip(names, args, strict=True)}
             return msgspec.json.encode(((), encoded))
+
+        if self.is_decorated:
+            return self._encode_for_decorated(args, kwargs)
 
         stored = self._encode_bound(self._bind(args, kwargs))
         if stored.unset:
