@@ -484,6 +484,12 @@ LIMITS = (
         "the oldest are dropped",
     ),
     Limit(
+        "ready or failed tasks that the console and metrics count",
+        "kafkalite.tasks.counting:MAX_COUNTED",
+        "",
+        "the number is marked as estimated or capped",
+    ),
+    Limit(
         "immediate reruns of a task after conflicts",
         "kafkalite.tasks.runner:MAX_RERUNS",
         "",
