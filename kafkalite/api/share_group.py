@@ -548,7 +548,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             backoff: The delays between attempts: a `Backoff`, or seconds for a fixed delay. `None` means `Backoff()`:
                 about 1 s, 5 s, 25 s and 125 s. A handler may raise `RetryAfter`, `Defer` or `DoNotRetry` instead.
             job_timeout: Seconds that one call of the handler may take, or `None` for no limit. Exceeding it is a failed
-                attempt. An async handler is canceled. If that is not possible, or has no effect within 5 s, the worker
+                attempt. An async handler is canceled, and has 5 s to clean up. With any handler, the worker
                 is replaced, and is killed when its other calls have finished, at the latest after a minute.
             max_jobs: Replace a worker with a new process after this many calls of the handler, failed ones included,
                 which frees memory that the handler leaks. `None` means no limit.

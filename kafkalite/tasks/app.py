@@ -154,7 +154,7 @@ class Tasks(metaclass=AnswersHabits):
                 `priority`, -100 to 100, of which only the sign counts. `retries`, how many times to run it again after
                 an exception or a timeout; by default, only `RetryAfter` causes retries, up to 4.
                 `backoff`, the delays between attempts, as a `Backoff` or in seconds. `timeout`, the seconds after
-                which an async task is canceled, or a blocking one's worker is replaced. `cron`, an expression such as
+                which the attempt fails, and the pool replaces its worker process. `cron`, an expression such as
                 "0 3 * * *", with an optional first field for seconds, or a name such as "@daily".
                 `timezone`, the IANA time zone of `cron`, "UTC" by default. `discard_result`, whether the return value
                 is neither checked nor stored, so that `get` returns `None`; False by default.

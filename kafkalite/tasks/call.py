@@ -49,7 +49,7 @@ class Call(NamedTuple):
         return f"the task exceeded its timeout of {self.timeout:g} s"
 
     def run(self, context: TaskContext) -> object:
-        """Return the function's value, or raise its exception. A coroutine that is stopped raises as for a timeout."""
+        """Return the function's value, or raise its exception. In a worker, a timeout raises `Overdue`."""
         with cancelable():
             with time_limit(self.timeout):
                 value = _evaluated(self.function(context))
@@ -58,6 +58,7 @@ class Call(NamedTuple):
             value, error, is_timed_out = await_in_loop(self.timeout, _awaited(value), _event_loop())
 
         if is_timed_out:
+            # There is no worker to replace, as in `run_due`.
             # The cause of asyncio's `TimeoutError` is the cancellation, whose traceback shows where the task hung.
             if error is not None and error.__cause__ is not None:
                 error = error.__cause__

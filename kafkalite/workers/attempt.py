@@ -73,8 +73,8 @@ class Attempt:
     """The end and the length of each open `time_limit`, in ms."""
     loop: asyncio.AbstractEventLoop | None = None
     task: "asyncio.Task[Any] | None" = None
-    stack_at_timeout: str = ""
-    """Where its task was when a timeout canceled it."""
+    stack_at_timeout: str | None = None
+    """Once its task has timed out: where that was, or empty if that is unknown."""
     cancel_coroutine: Callable[[], object] = do_nothing
     """Any thread may call this."""
     may_continue: Callable[[], bool] = always

@@ -21,11 +21,11 @@ from kafkalite.model import Record
 from kafkalite.system import clock
 from kafkalite.workers import recall
 from kafkalite.workers.attempt import AnyOutcome, Attempt, Outcome
-from kafkalite.workers.failures import AttemptFailure, failure_with_stack
+from kafkalite.workers.failures import AttemptFailure
 from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job
 from kafkalite.workers.returned_work import discard_returned_work
-from kafkalite.workers.time_limits import Overdue, await_within, current_attempt
+from kafkalite.workers.time_limits import Overdue, await_within, current_attempt, make_overdue
 
 TRANSACTION_MS: Final = 100
 """After this long, a transaction takes no more records, so that slow ones delay neither readers nor rebalances."""
@@ -158,10 +158,8 @@ class Handler:
             raise error
 
         if is_timed_out:
-            text = f"a timeout after job_timeout={timeout:g} s"
-            if error is None:
-                return failure_with_stack(text, attempt.stack_at_timeout)
-            return attempt.failure_of(error)._replace(text=text, kind=text, is_deferred=False)
+            make_overdue(attempt)
+            return Outcome.ABANDONED  # `end` ignores this. The supervisor counts the timeout when it kills the worker.
         if error is not None:
             return attempt.failure_of(error)
         if result is not None and (work := discard_returned_work(result)):

@@ -49,7 +49,7 @@ class Seat(ctypes.Structure):
         ("attempt", ctypes.c_int64),  # counted from 1
         ("began_ms", ctypes.c_int64),
         ("limit_end_ms", ctypes.c_int64),  # when the earliest `time_limit` ends, or 0
-        ("limit_ms", ctypes.c_int64),  # the length of that limit
+        ("limit_ms", ctypes.c_int64),  # the length of that limit, or 0 if it stands for `job_timeout`
         ("thread_id", ctypes.c_uint64),  # of the thread that runs the user's code
         ("name", ctypes.c_char * MAX_NAME_BYTES),  # of the job, in UTF-8; empty without a framework
         # `control` describes the other fields.

@@ -1,12 +1,14 @@
 """A worker's side of time limits. `timeouts` has the supervisor's side.
 
-A coroutine is canceled at its limit, and its attempt fails like any other. Blocking code cannot be interrupted, and
-neither can a coroutine that ignores its cancellation, or leaves a thread or a subprocess running. Such a call becomes
-*overdue*. Its attempt never ends, even if the call returns later: it stays in its seat until the supervisor kills the
-worker. Both processes read the deadline from that seat, so they need no message to agree that it has passed.
+A call that exceeds its limit becomes *overdue*. Its attempt never ends, even if the call returns later: it stays in its
+seat until the supervisor kills the worker. Both processes read the deadline from that seat, so they need no message to
+agree that it has passed.
 
-A `cancelable` block that is canceled (`control`) gets a limit at that moment. Unlike after a timeout, its attempt ends
-normally if the block ends before the kill.
+A coroutine is canceled first, so that it can clean up. It becomes overdue when it ends, or after `CANCEL_SECONDS`. Only
+the kill stops the threads and subprocesses that it may have started, which must not run beside its retry.
+
+A `cancelable` block that is canceled (`control`) gets a limit at that moment. Unlike after a timeout, the attempt of
+blocking code ends normally if the block ends before the kill.
 
 A *seat* is a struct for one attempt in the memory that the worker shares with its supervisor.
 """
@@ -27,14 +29,12 @@ from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 from kafkalite.workers import stacks
 from kafkalite.workers.attempt import Attempt
-from kafkalite.workers.leftovers import Leftovers
 from kafkalite.workers.messages import Hang
 
 CANCEL_SECONDS: Final = 5.0
 """How long a coroutine may take to end after a timeout has canceled it."""
 BLOCKING_CANCEL_MS: Final = 250
 """How long canceled blocking code may continue. If it is nearly done, that saves its worker."""
-LEFTOVER_POLL_SECONDS: Final = 0.02
 MAX_LIMIT_MS: Final = 2**62
 """A longer limit would not fit into a seat."""
 
@@ -76,7 +76,7 @@ def _limit(seconds: float | None, grace_seconds: float) -> Iterator[None]:
         yield
         return
 
-    length_ms = max(1, round(min(1000 * seconds, MAX_LIMIT_MS)))
+    length_ms = _length_ms(seconds)
     own_limit = (clock.awake_ms() + length_ms + round(1000 * grace_seconds), length_ms)
     with _limits_lock:
         _publish_limits(attempt, (*attempt.limits, own_limit))
@@ -89,6 +89,10 @@ def _limit(seconds: float | None, grace_seconds: float) -> Iterator[None]:
             raise Overdue
         with _limits_lock:
             _publish_limits(attempt, tuple(limit for limit in attempt.limits if limit is not own_limit))
+
+
+def _length_ms(seconds: float) -> int:
+    return max(1, round(min(1000 * seconds, MAX_LIMIT_MS)))
 
 
 def _publish_limits(attempt: Attempt, limits: tuple[tuple[int, int], ...]) -> None:
@@ -118,7 +122,9 @@ def cancelable() -> Iterator[None]:
     try:
         yield
     finally:
-        seat.block_id = 0
+        # The threads of an overdue call may still run, so `PoolControl` must still find its block.
+        if not attempt.is_overdue():
+            seat.block_id = 0
 
 
 def is_pool_stopping() -> bool:
@@ -161,7 +167,6 @@ async def await_within(seconds: float | None, start: Callable[[], Awaitable[obje
         except BaseException as raised:  # noqa: BLE001  (the user's code may raise anything)
             return Awaited(None, raised, is_timed_out=False)
 
-    leftovers = None if attempt is None else Leftovers.track()
     value = None
     error = None
     timer = _CancelTimer(seconds, attempt)
@@ -172,28 +177,45 @@ async def await_within(seconds: float | None, start: Callable[[], Awaitable[obje
         error = raised
     timer.close()
 
-    # A retry must not run beside the threads and subprocesses of this call. If they continue, it becomes overdue.
-    is_timed_out = timer.is_exceeded()
-    while is_timed_out and leftovers is not None and leftovers.any_running():  # noqa: ASYNC110  (they have no event)
-        await asyncio.sleep(LEFTOVER_POLL_SECONDS)
-
     try:
-        return Awaited(value, error, is_timed_out)
+        return Awaited(value, error, timer.is_exceeded())
     finally:
         del error  # Its traceback refers to this frame, and the cycle would keep the handler's objects alive.
 
 
 def await_in_loop(seconds: float | None, awaitable: Awaitable[object], loop: asyncio.AbstractEventLoop) -> Awaited:
-    """Run `await_within` in the event loop of another thread, and wait for it."""
+    """Run `await_within` in the event loop of another thread, and wait for it.
+
+    Raises:
+        Overdue: The coroutine has timed out or was canceled, and this is a worker.
+    """
     attempt = current_attempt.get()
     if attempt is not None:
         # `describe_hang` needs the loop even if that is blocked before the coroutine starts.
         attempt.loop = loop
         attempt.seat.cancel_grace_ms = round(1000 * CANCEL_SECONDS)
 
-    # The worker is replaced only if the cancellation has no effect.
     with _limit(seconds, CANCEL_SECONDS):
-        return asyncio.run_coroutine_threadsafe(await_within(seconds, lambda: awaitable), loop).result()
+        awaited = asyncio.run_coroutine_threadsafe(await_within(seconds, lambda: awaitable), loop).result()
+
+    if awaited.is_timed_out and attempt is not None:
+        make_overdue(attempt, seconds)
+        raise Overdue
+    return awaited
+
+
+def make_overdue(attempt: Attempt, limit_seconds: float | None = None) -> None:
+    """Make an attempt overdue now, because its coroutine has ended after a timeout or a cancellation.
+
+    The log names `limit_seconds` as the exceeded limit, or by default `job_timeout`.
+    """
+    if attempt.stack_at_timeout is None:
+        attempt.stack_at_timeout = ""  # The coroutine has blocked the loop, and ended before it could be canceled.
+
+    length_ms = 0 if limit_seconds is None else _length_ms(limit_seconds)
+    expired_limit = (clock.awake_ms() - 1, length_ms)
+    with _limits_lock:
+        _publish_limits(attempt, (*attempt.limits, expired_limit))
 
 
 class _CancelTimer:
@@ -252,7 +274,7 @@ class _CancelTimer:
 
 def describe_hang(attempt: Attempt, seat_index: int) -> Hang:
     """Say where an overdue call is. Any thread may call this."""
-    if attempt.stack_at_timeout:
+    if attempt.stack_at_timeout is not None:
         return Hang(seat_index, attempt.stack_at_timeout, is_blocked=False)
 
     stack = stacks.of_thread(attempt.seat.thread_id)

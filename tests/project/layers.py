@@ -187,7 +187,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "tasks.connection": "a forked child needs threads of its own",
         "system.reaper": "checks whether processes exist",
         "system.process_tree": "kills processes",
-        "workers.leftovers": "checks a child without reaping it",
         "workers.stacks": "signals a worker, and reads its dump from a pipe",
         "system.signals": "notices the exit of the parent process",
         "api.export.files": "flushes an exported file",
@@ -223,7 +222,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
     "grpc_tools": {"formats.protobuf.protoc": "runs protoc"},
     "sys.platform": {
         "system": "no other package knows the platform",
-        "workers.leftovers": "only Linux always has `waitid`",
         "workers.stacks": "Windows has no signal for a dump",
         "formats.protobuf.protoc": "a script, which cannot import `system`",
     },
@@ -276,7 +274,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "network.replication.etcd_process": "starts etcd",
         "system.reaper": "starts itself",
         "system.process_tree": "runs `ps` on macOS",
-        "workers.leftovers": "records the programs that an attempt starts",
         "network.replication.secret": "starts openssl, which makes keys",
     },
     "signal": {

@@ -180,7 +180,7 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     "--job-timeout",
     type=click.FloatRange(min=0, min_open=True),
     metavar="SECONDS",
-    help="Fail an attempt that takes longer than this. An async function is canceled; for any other function, the "
+    help="Fail an attempt that takes longer than this. An async function is canceled. With any function, the "
     "worker process is replaced. [default: no limit]",
 )
 @click.option(

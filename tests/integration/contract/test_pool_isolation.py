@@ -114,10 +114,7 @@ def test_at_most_as_many_old_workers_remain_as_there_are_workers(store: kafkalit
 @only("file")
 @needs_process_list
 @pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
-def test_a_timeout_ends_the_threads_and_subprocesses_before_the_retry(
-    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, handler: Any
-) -> None:
-    monkeypatch.setattr(time_limits, "CANCEL_SECONDS", 0.2)
+def test_a_timeout_ends_the_threads_and_subprocesses_before_the_retry(store: kafkalite.Store, handler: Any) -> None:
     fill(store, [b"spawn"])
 
     def watch(_: PoolStatus) -> None:

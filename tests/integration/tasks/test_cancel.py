@@ -43,7 +43,7 @@ def test_code_that_cannot_be_interrupted_is_killed_with_its_worker(site: Site, t
 
 
 @pytest.mark.parametrize("name", ["wait", pytest.param("return_when_canceled", marks=pytest.mark.full)])
-def test_a_coroutine_is_canceled_without_its_worker_or_its_neighbor(site: Site, target: str, name: str) -> None:
+def test_a_canceled_coroutine_ends_its_worker_after_its_neighbor(site: Site, target: str, name: str) -> None:
     result = getattr(site.jobs, name).enqueue()
     neighbor = site.jobs.wait.enqueue()
     pool = site.start_pool(target, concurrency=2)
@@ -51,10 +51,14 @@ def test_a_coroutine_is_canceled_without_its_worker_or_its_neighbor(site: Site, 
     site.wait_for_call(neighbor)
 
     assert result.cancel()
+
+    assert site.jobs.get_pid.enqueue().get(PATIENCE_S) != pid  # The worker's replacement has started.
+    assert result.status == "RUNNING"  # A thread that the coroutine has started could still run.
+
+    site.release(neighbor)
     wait_until_canceled(site, result)
 
-    assert site.jobs.get_pid.enqueue().get(PATIENCE_S) == pid
-    site.release(neighbor)
+    assert not procs.is_running(pid)
     stop(pool)
     assert site.calls(neighbor) == [pid]
     assert site.committed_ids() == [neighbor.id]

@@ -20,7 +20,7 @@ from tests.kit.forks import until
 from tests.unit.tasks.kit import declare, errors_of
 
 SHOP = """
-import asyncio, ctypes, os, time
+import asyncio, ctypes, fcntl, os, time
 from kafkalite.tasks import Tasks
 from kafkalite.workers import timeouts
 app = Tasks({target!r}, max_lost_workers=3)
@@ -55,6 +55,15 @@ def return_late(context):
     context.transaction.send("out", b"too late")
     time.sleep(2)
     open("returned", "w").close()
+
+@app.task(timeout=0.5, retries=3, backoff=0)
+async def hang_in_thread():
+    calls = os.open("calls", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    fcntl.flock(calls, fcntl.LOCK_EX | fcntl.LOCK_NB)  # fails while the worker of an earlier attempt lives
+    try:
+        await asyncio.to_thread(time.sleep, 600)
+    finally:
+        os.write(calls, b"canceled\\n")
 
 @app.task
 async def meet() -> int:
@@ -107,7 +116,7 @@ def test_a_burst_finishes_what_it_can_and_reports_the_rest(
     assert f"task job {unknown.id} is still READY" in log
     assert f"task shop.hang {hung.id} timed out" in log
     assert "offset" not in log
-    assert re.search(rf"store {re.escape(str(shop.app._connection.location))}\W.* 6 tasks", log)
+    assert re.search(rf"store {re.escape(str(shop.app._connection.location))}\W.* 7 tasks", log)
     assert "failed: WorkerLostError: " in log
     assert "kafkalite.errors.WorkerLostError" not in log
 
@@ -133,6 +142,19 @@ def test_a_timeout_stores_nothing_and_repeats_no_other_task(shop: Any, tmp_path:
     assert errors_of(late) == ["TaskTimeoutError"]
     assert "time.sleep(2)" in late.state.errors[0].traceback
     assert list(output.read()) == []
+
+
+@pytest.mark.full
+def test_each_timeout_of_a_coroutine_ends_its_worker_before_the_retry(shop: Any, tmp_path: Path) -> None:
+    result = shop.hang_in_thread.enqueue()
+
+    with pool(tmp_path, "--concurrency", "2"):
+        until(lambda: result.status == "FAILED", "the last timeout")
+
+    assert call_count(tmp_path) == 4
+    assert errors_of(result) == ["TaskTimeoutError"] * 4
+    assert result.state.lost_workers == 0
+    assert "await asyncio.to_thread" in result.state.errors[-1].traceback
 
 
 def test_deploys_that_end_with_a_kill_count_against_no_task(shop: Any, tmp_path: Path) -> None:

@@ -34,12 +34,16 @@ def test_only_the_record_that_kills_workers_becomes_a_dead_letter(
 
 @both_kinds
 def test_a_timeout_cancels_only_its_task(store: kafkalite.Store, is_queue: bool) -> None:
+    """Each timeout replaces the worker. There are more of them than the crashes that would fail a record."""
     fill(store, [b"hang"], [b"a", b"b"])
-    status = run(store, handlers.concurrent, is_queue=is_queue, attempts=2, concurrency=2, job_timeout=0.5)
-    assert values("canceled") == ["hang"] * 2
+
+    status = run(store, handlers.concurrent, is_queue=is_queue, attempts=4, concurrency=2, job_timeout=0.5)
+
+    assert values("canceled") == ["hang"] * 4
+    assert len({pid for what, _, pid in events() if what == "canceled"}) == 4
     assert sorted(values("handled")) == ["a", "b"]
-    assert status.restarts == 0
-    assert "a timeout after job_timeout=0.5 s" in letters(store)[b"hang"]
+    assert status.restarts == 4
+    assert "job_timeout=0.5 s" in letters(store)[b"hang"]
 
 
 @pytest.mark.gate

@@ -36,8 +36,8 @@ def test_several_tasks_exit_at_once(store: kafkalite.Store, caplog: pytest.LogCa
 def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest.LogCaptureFixture) -> None:
     twice = "failed 2 times, most recently"
     expected = {
-        b"thread": f"{twice} by exceeding job_timeout=0.2 s",  # Its thread continues, so the worker is replaced.
-        b"suppress": f"{twice} with a timeout after job_timeout=0.2 s",
+        b"thread": f"{twice} by exceeding job_timeout=0.2 s",
+        b"suppress": f"{twice} by exceeding job_timeout=0.2 s",
         b"cancel": f"{twice} with CancelledError",
         b"unprintable": f"{twice} with UnprintableError",
         b"never": "failed once with DoNotRetry: declined; KeyError: 'x'",
@@ -49,7 +49,7 @@ def test_odd_failures_are_failed_attempts(store: kafkalite.Store, caplog: pytest
 
     assert letters(store) == expected
     assert values("began").count("never") == 1
-    assert status.restarts == 2  # one for each attempt that has left a thread
+    assert 2 <= status.restarts <= 4  # The four timeouts share a kill if their attempts overlap.
     assert "Stack (most recent call last):\n" in caplog.text
     assert "retrying in 0.07 s" in caplog.text
 
