@@ -31,7 +31,7 @@ QUIET_SECONDS: Final = 0.05
 
 _PIPE_BYTES: Final = 1 << 16
 _LIBRARY: Final = Path(threading.Thread.run.__code__.co_filename).parent
-_PACKAGE: Final = Path(interrupts.reraise.__code__.co_filename).parent
+_PACKAGE: Final = Path(interrupts.reraise.__code__.co_filename).parents[1]
 _MACHINERY: Final = (
     *(_LIBRARY / name for name in ("threading.py", "multiprocessing", "asyncio", "concurrent", "contextlib.py")),
     _PACKAGE / "workers",

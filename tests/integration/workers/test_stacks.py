@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from kafkalite.workers import stacks
+from kafkalite.workers.time_limits import await_within
 from tests.kit import procs
 
 HOLD_THE_GIL = """
@@ -40,6 +41,16 @@ def test_a_threads_stack_starts_at_the_handler() -> None:
     assert stack.startswith("Stack (most recent call last):\n")
     assert functions(stack)[0] == "own_stack"
     assert "    return stacks.of_thread(threading.get_ident())\n" in stack
+
+
+def test_a_stack_omits_the_frames_of_the_pool() -> None:
+    async def handle() -> str:
+        return own_stack()
+
+    with ThreadPoolExecutor(1) as executor:
+        awaited = executor.submit(asyncio.run, await_within(None, handle)).result()
+
+    assert functions(str(awaited.value))[0] == "handle"
 
 
 def test_a_deep_stack_keeps_its_innermost_frames() -> None:
