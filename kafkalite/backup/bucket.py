@@ -7,6 +7,7 @@ only a sanitized summary is passed on.
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -182,7 +183,7 @@ class Bucket:
         """Return an object's bytes; None if there is no such object. Raises `CorruptRecordError` if it is huge."""
 
         def get() -> bytes | None:
-            with interrupts.suppress(FileNotFoundError, exceptions.NotFoundError):
+            with suppress(FileNotFoundError, exceptions.NotFoundError):
                 response = obstore.get(self._store(), name)
                 size = response.meta["size"]
                 if size > MAX_OBJECT_BYTES:
@@ -226,7 +227,7 @@ class Bucket:
         """Delete objects, if they exist."""
 
         def delete() -> None:
-            with interrupts.suppress(FileNotFoundError, exceptions.NotFoundError):
+            with suppress(FileNotFoundError, exceptions.NotFoundError):
                 obstore.delete(self._store(), names)
 
         for name in names:

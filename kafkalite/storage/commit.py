@@ -781,7 +781,6 @@ class Committer:
             header = self._journal.next_header(size, group.era, group.tail + frame.HEADER_SIZE, chain)
             self._journal.begin_segment(header)
         except FileNotFoundError:
-            interrupts.reraise()
             # The prepared segment was deleted or damaged. Asking for a larger one has it replaced.
             raise NeedsSpace(group.spare_size, operation) from None
         except OSError as error:

@@ -16,6 +16,7 @@ rebuild of the index, all batches are new, so sampled logs include the removed f
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -23,7 +24,6 @@ from typing import Final, NamedTuple
 import lmdb
 
 from kafkalite.backend.topic_state import TopicState
-from kafkalite.runtime import interrupts
 from kafkalite.stats import DiskUsage
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import retention
@@ -120,7 +120,7 @@ def _used_bytes(paths: Iterable[Path]) -> int:
     """Return the disk space of those files that exist."""
     size = 0
     for path in paths:
-        with interrupts.suppress(FileNotFoundError):
+        with suppress(FileNotFoundError):
             size += disk.used_bytes(path)
     return size
 

@@ -1097,7 +1097,6 @@ def _find_open_engine(place: Place, *, read_only: bool) -> Engine | None:
     try:
         identity = disk.path_identity(place.file)
     except PermissionError:
-        interrupts.reraise()
         # The caller then tries to open the store, and that error says which permission is missing.
         return None
 

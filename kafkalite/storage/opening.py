@@ -52,7 +52,6 @@ from kafkalite.errors import (
     StoreVersionError,
 )
 from kafkalite.formats.records.checksum import hash_parts
-from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import log
 from kafkalite.storage import catalog, recovery, space
 from kafkalite.storage.index import checkpoint, index
@@ -187,7 +186,6 @@ def _find_file(place: Place, *, create: bool, read_only: bool) -> int:
         try:
             return _open_file(place, create=create and identity_before is None, read_only=read_only)
         except (FileNotFoundError, NotAStoreError):
-            interrupts.reraise()
             was_replaced = replacement.finish(place) or disk.path_identity(place.file) != identity_before
             if not was_replaced:
                 raise
@@ -682,7 +680,6 @@ def read_index_superblock(place: Place, block: Superblock) -> Superblock | None:
     try:
         index_superblock = superblock.decode(disk.read_file(place.index_superblock, superblock.HALF_SIZE))
     except (FileNotFoundError, NotADirectoryError, PermissionError, StoreVersionError):
-        interrupts.reraise()
         return None
 
     identity_of = attrgetter("store_id", "write_number", "tail", "tail_chain")
@@ -1010,7 +1007,7 @@ def _trusted_index(place: Place, fd: int, block: Superblock) -> Index | None:
         return None
 
     # The index may be unreadable, or another process may be replacing it.
-    with interrupts.suppress(FileNotFoundError, PermissionError):
+    with contextlib.suppress(FileNotFoundError, PermissionError):
         if is_trusted(place, fd, block):
             return Index(place.index, read_only=True)
     return None
@@ -1133,7 +1130,7 @@ def _write_clean_end(place: Place, opened: Opened) -> bool:
     )
     has_index = False
     # The index may be deleted at any moment, and FUSE may still report a name that is gone.
-    with interrupts.suppress(FileNotFoundError):
+    with contextlib.suppress(FileNotFoundError):
         if _inode(place.index) == block.index_inode:
             closed_block = closed_block._replace(
                 index_size=disk.path_size(place.index), index_digest=_durable_digest(place.index)

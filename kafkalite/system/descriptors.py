@@ -36,7 +36,6 @@ def fill_standard() -> None:
                 break
             os.set_inheritable(fd, True)
     except FileNotFoundError as error:
-        interrupts.reraise()
         # Callers would take a `FileNotFoundError` for a missing file of the store.
         raise StoreLocationError(f"a standard stream is closed, and {os.devnull} is missing: create it") from error
     os.close(fd)

@@ -224,7 +224,7 @@ def open_file(
                 return _require_regular_file(native.open_file(path, flags, mode, directory), path, may_have_links)
 
             # Only a file that this call has created gets the access. An existing one is opened below.
-            with interrupts.suppress(FileExistsError):
+            with contextlib.suppress(FileExistsError):
                 fd = native.open_file(path, flags | os.O_CREAT | os.O_EXCL, mode, directory)
                 grant(fd, create)
                 return fd
@@ -507,7 +507,6 @@ def path_identity(path: Path) -> tuple[int, int] | None:
     try:
         return _identity(path.lstat())
     except (FileNotFoundError, NotADirectoryError):
-        interrupts.reraise()
         return None
 
 
@@ -516,7 +515,6 @@ def entry_identity(directory: int, name: str) -> tuple[int, int] | None:
     try:
         return _identity(native.stat_entry(directory, name))
     except FileNotFoundError:
-        interrupts.reraise()
         return None
 
 
@@ -534,7 +532,6 @@ def path_size(path: Path) -> int:
     try:
         return path.stat().st_size
     except (FileNotFoundError, NotADirectoryError):
-        interrupts.reraise()
         return 0
 
 
@@ -550,7 +547,6 @@ def changed_ns(path: Path) -> int:
     try:
         return path.lstat().st_ctime_ns
     except (FileNotFoundError, NotADirectoryError):
-        interrupts.reraise()
         return 0
 
 
@@ -558,7 +554,6 @@ def link_count(fd: int) -> int:
     try:
         return os.fstat(fd).st_nlink
     except FileNotFoundError:
-        interrupts.reraise()
         # A FUSE daemon finds even an open file by its name, and fails if that was moved or deleted below the mount.
         return 0
 
@@ -583,7 +578,7 @@ def unlink(path: Path, directory: int | None = None) -> None:
     """Remove a file or a link if it exists."""
     if directory is None:
         refuse_links(path.parent)
-    with translated(f"cannot remove {path}"), interrupts.suppress(FileNotFoundError, NotADirectoryError):
+    with translated(f"cannot remove {path}"), contextlib.suppress(FileNotFoundError, NotADirectoryError):
         fault_point(f"unlink {path.name}")
         native.unlink(path, directory)
 
@@ -604,10 +599,8 @@ def make_directory(path: Path, mode: int = 0o775) -> None:
         try:
             _make_directories(path, mode)
         except (NotADirectoryError, FileExistsError) as error:
-            interrupts.reraise()
             raise NotAStoreError(f"{error.filename} is a file, not a directory: choose another path") from error
         except FileNotFoundError as error:
-            interrupts.reraise()
             # The drive or the share is missing, or the path is too long for Windows.
             raise StoreLocationError(f"cannot create {path}: {error.strerror}: choose another path") from error
 
@@ -727,7 +720,6 @@ def used_bytes(path: Path) -> int:
     try:
         return native.used_bytes(path)
     except (FileNotFoundError, NotADirectoryError):
-        interrupts.reraise()
         return 0
 
 

@@ -76,7 +76,7 @@ def _find_zombie(pid: int | None, *, reaps: bool = False) -> int | None:
         if threading.current_thread() is threading.main_thread():
             flags |= _WNOTHREAD
 
-        with interrupts.suppress(ChildProcessError):
+        with contextlib.suppress(ChildProcessError):
             status = os.waitid(os.P_ALL, 0, flags) if pid is None else os.waitid(os.P_PID, pid, flags)
             if status is not None:
                 return status.si_pid

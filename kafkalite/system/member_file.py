@@ -234,7 +234,6 @@ class MemberFiles:
         try:
             fd = disk.open_file(Path(name), write=True, create=disk.access_of(directory.fd), directory=directory.fd)
         except FileNotFoundError as error:
-            interrupts.reraise()
             raise run_directory_removed(self._run_directory) from error
 
         try:
@@ -260,7 +259,6 @@ class MemberFiles:
         try:
             fd = disk.open_file(Path(name), write=True, directory=directory.fd)
         except (FileNotFoundError, StorePermissionError):
-            interrupts.reraise()
             # A file that another user is still creating does not have its final permissions yet.
             return None
 

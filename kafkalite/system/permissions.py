@@ -51,7 +51,6 @@ def is_foreign(path: Path, access: FileAccess) -> bool:
     try:
         file_access = disk.access_of(path)
     except (FileNotFoundError, NotADirectoryError):
-        interrupts.reraise()
         return False
     if native.user_id() in (ROOT_UID, file_access.uid):
         return False

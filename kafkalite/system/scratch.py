@@ -82,7 +82,6 @@ def _claimed(path: Path) -> Iterator[bool]:
     try:
         fd = _open_lock(lock)
     except FileNotFoundError:
-        interrupts.reraise()
         yield False
         return
 

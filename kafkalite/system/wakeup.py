@@ -419,7 +419,7 @@ class Sleeper:
                 if not message or (native.WAKES_THROUGH_PIPES and len(message) < RECEIVE_BYTES):
                     break
         except BlockingIOError:
-            interrupts.reraise()
+            pass
 
         if len(received) >= MAX_UNREAD_BYTES:
             self.has_expired = True

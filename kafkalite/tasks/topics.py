@@ -24,7 +24,6 @@ from kafkalite import Record, Store, Topic, Transaction
 from kafkalite.api.framework import may_be_enclosed
 from kafkalite.api.topic import without_interceptors
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
-from kafkalite.runtime import interrupts
 from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
 T = TypeVar("T")
@@ -103,7 +102,7 @@ class TaskTopics:
 
     def compaction_lag_ms(self) -> int:
         """Return the `min_compaction_lag_ms` that the unfinished states should have."""
-        with interrupts.suppress(PermissionError):
+        with suppress(PermissionError):
             if self.store.settings["max_store_bytes"] <= 0:
                 return COMPACTION_LAG_MS
         return 0

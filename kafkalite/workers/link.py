@@ -8,7 +8,7 @@ abort     a failure, or the supervisor has exited     finishes only the attempts
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -163,7 +163,7 @@ class SupervisorLink:
 
     def send(self, message: object) -> None:
         """Send a message, unless the supervisor has exited: the in-flight records must still finish."""
-        with self._send_lock, interrupts.suppress(BrokenPipeError, ConnectionResetError):
+        with self._send_lock, suppress(BrokenPipeError, ConnectionResetError):
             self._connection.send(message)
 
     def ask(self, request: Request) -> Any:

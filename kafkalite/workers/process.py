@@ -99,7 +99,7 @@ class WorkerProcess:
                 yield self._connection.recv()
         except InterruptedError:
             # This is Ctrl-C on Windows, which the pool's handler has recorded.
-            interrupts.reraise()
+            pass
         except (EOFError, OSError):
             # The pipe is closed, but the process may still be shutting down.
             interrupts.reraise()
@@ -176,5 +176,4 @@ def _notice_if_reaped(process: Any) -> None:
     try:
         os.kill(process.pid, 0)  # Signal 0 only tests whether the process exists, which a zombie does.
     except ProcessLookupError:
-        interrupts.reraise()
         process._popen.returncode = UNKNOWN_STATUS

@@ -35,7 +35,6 @@ from kafkalite.api.groups.subscription import CHOICES
 from kafkalite.backend.calls import within
 from kafkalite.errors import KafkaliteError, WorkerError, text_of
 from kafkalite.model import TopicPartition
-from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import RepeatedLog, log, log_text, printable
 from kafkalite.system import clock, descriptors, disk, init_process, process_tree, processes, signals
 from kafkalite.system.clock import Deadline
@@ -221,7 +220,7 @@ class Supervisor:
             seconds = max(TICK_SECONDS, min(IDLE_TICK_SECONDS, self._hooks.watch_seconds))
 
         awaited = waitables[: signals.MAX_WAITED]
-        with interrupts.suppress(InterruptedError):  # This is Ctrl-C on Windows, which the handler has recorded.
+        with suppress(InterruptedError):  # This is Ctrl-C on Windows, which the handler has recorded.
             return bool(wait(awaited, seconds)) or len(awaited) < len(waitables)
         return True
 
@@ -257,7 +256,6 @@ class Supervisor:
             slot.current = WorkerProcess(slot.number, self._job_for(slot))
             self._control.add_worker(slot.current)
         except FileNotFoundError:
-            interrupts.reraise()
             self._fail("no worker can start, because the working directory was removed: restart the pool", None)
 
     def _job_for(self, slot: Slot) -> Job:

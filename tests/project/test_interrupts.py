@@ -1,14 +1,15 @@
-"""No `except` clause mistakes a signal handler's exception for a system call's: see `kafkalite.runtime.interrupts`."""
+"""A clause has a guard only if it could mistake an alarm's `TimeoutError`: see `kafkalite.runtime.interrupts`."""
 
 import ast
-import builtins
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
-SYSTEM_ERRORS = {name for name, kind in vars(builtins).items() if isinstance(kind, type) and issubclass(kind, OSError)}
+SYSTEM_ERRORS = {"TimeoutError", "OSError"}
+"""Their subclasses, such as `KafkaTimeoutError`, do not catch an alarm. ruff forbids aliases like `socket.timeout`."""
+CATCHING_ALARMS = {kind.__name__ for kind in TimeoutError.__mro__}
 WITHOUT_JOBS = ("formats/", "storage/", "tasks/signature.py")
 """Here, `except Exception` counts too. Elsewhere it surrounds a background task, or a job that an alarm must fail."""
 EXEMPT = {
@@ -32,33 +33,66 @@ def always_reraises(clause: ast.ExceptHandler) -> bool:
     return exits == [clause.body[-1]] and ast.unparse(exits[0]) == "raise"
 
 
-def careless_clauses(source: str, names: set[str]) -> Iterator[ast.ExceptHandler | ast.Call]:
+def is_guarded(clause: ast.ExceptHandler) -> bool:
+    return ast.unparse(clause.body[0]) == "interrupts.reraise()"
+
+
+def catches_alarms(clause: ast.ExceptHandler) -> bool:
+    return clause.type is None or mentions(clause.type, CATCHING_ALARMS)
+
+
+def mistakes(source: str, names: set[str]) -> Iterator[tuple[int, str]]:
+    """Yield the line of each guard that is "needless", or is "missing" where one of `names` is caught."""
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ExceptHandler) and node.type and mentions(node.type, names):
-            if ast.unparse(node.body[0]) != "interrupts.reraise()" and not always_reraises(node):
-                yield node
+        if isinstance(node, ast.Try | ast.TryStar):
+            yield from mistakes_in_clauses(node.handlers, names)
         elif isinstance(node, ast.Call):
-            is_plain_suppress = ast.unparse(node.func) in ("suppress", "contextlib.suppress")
-            if is_plain_suppress and mentions(node, names):
-                yield node
+            function = ast.unparse(node.func)
+            if function in ("suppress", "contextlib.suppress") and mentions(node, names):
+                yield node.lineno, "missing"
+            elif function == "interrupts.suppress" and not mentions(node, CATCHING_ALARMS):
+                yield node.lineno, "needless"
 
 
-def careless_clauses_of_package() -> Iterator[tuple[str, ast.ExceptHandler | ast.Call]]:
-    for path in PACKAGE.rglob("*.py"):
-        name = path.relative_to(PACKAGE).as_posix()
-        if not name.startswith(tuple(EXEMPT)):
-            names = SYSTEM_ERRORS | {"Exception"} if name.startswith(WITHOUT_JOBS) else SYSTEM_ERRORS
-            for clause in careless_clauses(path.read_text(encoding="utf-8"), names):
-                yield name, clause
+def mistakes_in_clauses(clauses: list[ast.ExceptHandler], names: set[str]) -> Iterator[tuple[int, str]]:
+    catching_clause = next(filter(catches_alarms, clauses), None)
+    for clause in clauses:
+        if clause is not catching_clause:
+            if is_guarded(clause):
+                yield clause.lineno, "needless"
+        elif clause.type and mentions(clause.type, names) and not is_guarded(clause) and not always_reraises(clause):
+            yield clause.lineno, "missing"
+
+
+def names_that_need_a_guard(module: str) -> set[str]:
+    if module.startswith(tuple(EXEMPT)):
+        return set()
+    if module.startswith(WITHOUT_JOBS):
+        return SYSTEM_ERRORS | {"Exception"}
+    return SYSTEM_ERRORS
 
 
 @pytest.mark.gate
-def test_every_clause_lets_an_interrupt_pass() -> None:
-    places = [f"{name}:{clause.lineno}" for name, clause in careless_clauses_of_package()]
+def test_no_guard_is_missing_or_needless() -> None:
+    places = []
+    for path in PACKAGE.rglob("*.py"):
+        module = path.relative_to(PACKAGE).as_posix()
+        for line, mistake in mistakes(path.read_text(encoding="utf-8"), names_that_need_a_guard(module)):
+            places.append(f"{module}:{line}: {mistake}")
 
-    assert places == [], "begin the clause with `interrupts.reraise()`, or use `interrupts.suppress`"
+    assert places == [], "a guard is `interrupts.reraise()` at the start of a clause, or `interrupts.suppress`"
 
 
-def test_a_careless_clause_is_detected() -> None:
-    for source in ("try: f()\nexcept (KeyError, TimeoutError): pass", "with contextlib.suppress(OSError): f()"):
-        assert len(list(careless_clauses(source, SYSTEM_ERRORS))) == 1
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ("try: f()\nexcept (KeyError, TimeoutError): pass", [(2, "missing")]),
+        ("with contextlib.suppress(OSError): f()", [(1, "missing")]),
+        ("try: f()\nexcept FileNotFoundError: interrupts.reraise()", [(2, "needless")]),
+        ("try: f()\nexcept OSError: raise\nexcept Exception: interrupts.reraise()", [(3, "needless")]),
+        ("with interrupts.suppress(KafkaTimeoutError): f()", [(1, "needless")]),
+        ("try: f()\nexcept FileNotFoundError: pass\nexcept OSError: interrupts.reraise()", []),
+    ],
+)
+def test_a_mistake_is_detected(source: str, expected: list[tuple[int, str]]) -> None:
+    assert list(mistakes(source, SYSTEM_ERRORS)) == expected

@@ -148,7 +148,6 @@ class Schemas:
         except (UnreadableError, UnsupportedError, OSError, MemoryError):  # these may be temporary
             raise
         except Exception as error:  # noqa: BLE001  (each parser has its own errors)
-            interrupts.reraise()
             return f"schema {schema_id} is not valid: {error}"
 
     def _collect(self, schema: Any, referenced: dict[tuple[str, str, int], Any]) -> None:

@@ -402,7 +402,6 @@ class Cleaner:
             interrupts.reraise()
             self._outage.record(WARNING, f"{engine.place.path} could not be cleaned: {error}")
         except Exception as error:  # noqa: BLE001  (a bug, which must not keep the store from being closed or cleaned)
-            interrupts.reraise()
             # Closing the store releases the shared page during a cleaning in progress. That error is not a bug.
             if engine.is_open:
                 self._outage.record(ERROR, f"{engine.place.path} could not be cleaned", error)

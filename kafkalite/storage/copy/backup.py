@@ -186,7 +186,6 @@ def _lock_staging(directory: Path, place: Place) -> int:
             disk.make_directory(directory, 0o700)
             fd = disk.open_file(lock, write=True, create=True)
         except FileNotFoundError:
-            interrupts.reraise()
             continue  # Another backup has just ended, and removed the directory.
 
         try:
@@ -242,7 +241,6 @@ def rename_into_place(staging: Place, place: Place) -> None:
             disk.flush_directory(staging.index_directory)
         disk.rename_new(staging.path, place.path)
     except FileExistsError as error:
-        interrupts.reraise()
         raise StoreExistsError(
             f"{place.path} was created during the backup, and a backup never overwrites anything: choose another path"
         ) from error
@@ -392,7 +390,6 @@ class _Copier:
         try:
             source_fd, source_start, _keep_open = self._source.segments.open(number, write=False)
         except FileNotFoundError as error:
-            interrupts.reraise()
             raise CorruptRecordError(f"segment {number} is missing: `kafkalite check` reports what is left") from error
 
         copied = 0

@@ -32,7 +32,7 @@ must not happen during an open transaction, so they also acquire `Index.copying`
 """
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -40,7 +40,6 @@ import lmdb
 
 from kafkalite.config import MIB
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.runtime import interrupts
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import Index, Positions
 from kafkalite.storage.journal import segment, superblock
@@ -166,7 +165,7 @@ def _origin(block: Superblock) -> int:
 def remove(place: Place) -> None:
     """Free the space of the checkpoint, and of an unfinished one. A `take` that is in progress then fails."""
     unfinished = place.run / place.checkpoint.name
-    with interrupts.suppress(FileNotFoundError):
+    with suppress(FileNotFoundError):
         file = disk.OpenFile(disk.open_file(unfinished, write=True))
         disk.unlink(unfinished)
         disk.truncate(file.fd, 0)  # Unlinking alone frees nothing while `take` has the file open.
@@ -202,7 +201,6 @@ def _last_trailer(place: Place) -> _Trailer:
             size = disk.file_size(fd) - _TRAILER.size
             data = disk.read(fd, _TRAILER.size, max(size, 0))
     except FileNotFoundError:
-        interrupts.reraise()
         return _NO_TRAILER
     if size <= 0 or len(data) < _TRAILER.size:
         return _NO_TRAILER

@@ -665,7 +665,7 @@ class Index:
             thread = background.BackgroundThread("kafkalite-readers", lingers=False)
             self._is_watching = True
             # A read must work even if no thread can be started, as while the interpreter exits.
-            with interrupts.suppress(RuntimeError):
+            with contextlib.suppress(RuntimeError):
                 thread.after(0, partial(self._watch, thread))
 
     def _watch(self, thread: background.BackgroundThread) -> None:

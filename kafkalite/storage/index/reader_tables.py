@@ -28,6 +28,7 @@ Two words of the shared page belong to this module. Both change only under WRITE
 
 import stat
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
@@ -36,7 +37,6 @@ import lmdb
 
 from kafkalite.errors import StoreBusyError, StoreFailedError, StoreLocationError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.runtime import interrupts
 from kafkalite.storage.index import reader_table
 from kafkalite.storage.index.reader_table import IDLE, IN_USE_BYTE, STAND_IN_PID, UNKNOWN_LAYOUT, Layout, Table
 from kafkalite.system import disk, processes
@@ -296,7 +296,7 @@ class ReaderTables:
         """Open a table, and make sure that it is the file that its other users have."""
         path = self._path(entry.number)
         directory = self._run_directory.fd if self._run_directory and entry.number else None
-        with interrupts.suppress(FileNotFoundError):
+        with suppress(FileNotFoundError):
             file = disk.OpenFile(disk.open_file(path, write=True, directory=directory))
             _, inode = disk.identity(file.fd)
             if inode == entry.inode and disk.file_size(file.fd) >= reader_table.LOCK_FILE_SIZE:

@@ -272,7 +272,6 @@ class Journal:
             except (StorePermissionError, StoreLocationError):  # The second is for a file with several hard links.
                 open_segment = self.segments.open(number, write=False)
         except FileNotFoundError as error:
-            interrupts.reraise()
             raise _missing_error(number) from error
 
         fd, start, _ = open_segment
@@ -333,7 +332,6 @@ class Journal:
         try:
             entry = (changes, self.segments.open(number, write=False))
         except FileNotFoundError as error:
-            interrupts.reraise()
             raise _missing_error(number) from error
 
         files = self._lookup_files

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreLocationError, StorePermissionError
-from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import index_directory, superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
@@ -142,7 +141,7 @@ def _own_mount(fd: int) -> _Mount:
 def _recorded_mounts(place: Place) -> list[_Mount]:
     """List the mount records. FUSE caches the result of looking up one name, but not a listing."""
     names = []
-    with interrupts.suppress(FileNotFoundError, PermissionError):
+    with contextlib.suppress(FileNotFoundError, PermissionError):
         if place.index_directory.is_dir():  # In the old layout, this is a file.
             names = [path.name for path in place.index_directory.iterdir()]
 

@@ -28,7 +28,6 @@ from typing import Final, NamedTuple
 
 from kafkalite.config import without_login
 from kafkalite.errors import ConfigError, StoreLocationError
-from kafkalite.runtime import interrupts
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import DirectorySegments, Segments, SingleFileSegments
 from kafkalite.system import disk, permissions, scratch
@@ -213,7 +212,6 @@ class Place(NamedTuple):
         try:
             file_access = disk.access_of(self.file)
         except FileNotFoundError:
-            interrupts.reraise()
             # The store has lost its superblock. Its segments were created with the same permissions.
             file_access = disk.access_of(min(self.path.glob("*.segment"), default=self.path))
         return permissions.of_directory_store(directory_access, file_access)

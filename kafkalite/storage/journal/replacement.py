@@ -122,7 +122,6 @@ def _locked_intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]
         try:
             fd = disk.open_file(place.intent, write=True, create=create)
         except FileNotFoundError:
-            interrupts.reraise()
             if create:
                 raise
             break

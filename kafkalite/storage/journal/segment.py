@@ -38,6 +38,7 @@ OFD lock lasts while any duplicate is open, so a map in a forked child would kee
 import errno
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
@@ -54,7 +55,6 @@ from kafkalite.errors import (
 from kafkalite.formats.addresses import BYTE_MASK as BYTE_MASK  # noqa: PLC0414  (re-exported)
 from kafkalite.formats.addresses import NUMBER_SHIFT as NUMBER_SHIFT  # noqa: PLC0414  (re-exported)
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.runtime import interrupts
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.journal import frame, superblock
 from kafkalite.system import disk
@@ -338,7 +338,7 @@ class DirectorySegments:
         root = self.root.verified()
         regions = []
         for name in sorted(filter(FILE_NAME.fullmatch, disk.names_in(root.fd))):
-            with interrupts.suppress(FileNotFoundError):  # The cleaner may remove a segment after the listing.
+            with suppress(FileNotFoundError):  # The cleaner may remove a segment after the listing.
                 regions.append(self._read_region(root.fd, name))
         return regions
 
@@ -375,7 +375,6 @@ class DirectorySegments:
         try:
             return of_directory_store(directory_access, disk.access_of(self._superblock_name, directory_fd))
         except FileNotFoundError:
-            interrupts.reraise()
             return directory_access
 
     def prepare(self, number: int, size: int, *, zeros: bool, is_bounded: bool = False) -> None:
@@ -413,10 +412,8 @@ class DirectorySegments:
                         _truncate_unmapped(fd)
                 disk.unlink(self.path(number), root.fd)
             except BlockingIOError:
-                interrupts.reraise()
                 pinned_numbers.add(number)
             except FileNotFoundError:
-                interrupts.reraise()
                 continue
         return pinned_numbers
 
@@ -690,7 +687,6 @@ class SingleFileSegments:
                 try:
                     _zero(file.fd, start, start + size)
                 except BlockingIOError:
-                    interrupts.reraise()
                     pinned_numbers.add(number)
 
             # The zeros are durable before a range is marked as free, so that a free range never has old values.

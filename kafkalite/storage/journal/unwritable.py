@@ -10,6 +10,7 @@ the same before and after it. If the index is missing or not trusted, as in a co
 """
 
 import errno
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -127,7 +128,7 @@ class ChangeDetector:
     def _is_unchanged(self) -> bool:
         if superblock.read(self._fd, str(self._place.path)) != self._block:
             return False
-        with interrupts.suppress(FileNotFoundError):  # A writer may have removed the segment.
+        with suppress(FileNotFoundError):  # A writer may have removed the segment.
             return self._read_tail() == self._bytes_at_tail
         return False
 

@@ -16,13 +16,13 @@ begins a new backup generation, with a complete snapshot.
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
 from kafkalite.errors import StorePermissionError
 from kafkalite.formats.records.checksum import hash64
-from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import rarely
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import Place
@@ -59,7 +59,7 @@ def write(path: Path, state: UploadState, access: FileAccess) -> None:
 
 def read(path: Path, store_id: bytes) -> UploadState | None:
     """Return the state in a file; None if it is missing, damaged, or of another store."""
-    with interrupts.suppress(FileNotFoundError, StorePermissionError):
+    with suppress(FileNotFoundError, StorePermissionError):
         file = disk.OpenFile(disk.open_file(path, write=False))
         for _ in range(READ_ATTEMPTS):
             data = disk.read(file.fd, SIZE, 0)

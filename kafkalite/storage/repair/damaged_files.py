@@ -19,7 +19,6 @@ from kafkalite.errors import CorruptRecordError, NotAStoreError
 from kafkalite.formats.records.checksum import batch_digest, hash64
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
 from kafkalite.formats.records.envelope import PREFIX_SIZE
-from kafkalite.runtime import interrupts
 from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place
@@ -143,7 +142,6 @@ def _segments_in_directory(place: Place, store_id: bytes) -> Iterator[FoundSegme
         try:
             header = segment.decode_header(disk.read_file(file, segment.HEADER_SIZE), store_id)
         except FileNotFoundError:
-            interrupts.reraise()
             continue  # During a check, the store is in use, and its cleaner may free segments.
 
         number = int(file.stem)

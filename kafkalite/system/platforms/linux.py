@@ -407,7 +407,6 @@ def _mount_id(path: Path) -> bytes:
     try:
         description = Path(f"/proc/self/fdinfo/{fd}").read_bytes()
     except (FileNotFoundError, PermissionError):
-        interrupts.reraise()
         return b""
     finally:
         os.close(fd)

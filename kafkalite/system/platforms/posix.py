@@ -319,7 +319,6 @@ def listen(directory: int, name: str, access: FileAccess) -> Fifo:
         try:
             return _publish_fifo(directory, new_name, name, access)
         except FileNotFoundError:
-            interrupts.reraise()
             continue  # A process that was opening the store has removed the unfinished pipe.
 
 
@@ -333,7 +332,7 @@ def _publish_fifo(directory: int, new_name: str, name: str, access: FileAccess) 
     except BaseException:
         if fifo is not None:
             fifo.close()
-        with interrupts.suppress(FileNotFoundError):
+        with contextlib.suppress(FileNotFoundError):
             os.unlink(new_name, dir_fd=directory)
         raise
     return fifo
@@ -370,10 +369,10 @@ def open_sender(directory: int, name: str) -> int | None:
 
 def send(fd: int, message: bytes, max_unread_bytes: int) -> bool:
     """Write a message to an open pipe, and return whether it has fewer than `max_unread_bytes`."""
-    try:
+    try:  # noqa: SIM105  (`suppress` is slower, and an append calls this for each waiting process)
         os.write(fd, message)
     except BlockingIOError:  # The pipe is full.
-        interrupts.reraise()
+        pass
     return _unread_bytes(fd) < max_unread_bytes
 
 

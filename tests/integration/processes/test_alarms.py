@@ -1,4 +1,4 @@
-"""A signal handler's exception reaches the caller unchanged, even if it looks like the error of a system call."""
+"""An alarm's `TimeoutError` reaches the caller unchanged, although it looks like the error of a system call."""
 
 import errno
 import gc
@@ -155,12 +155,10 @@ def test_a_timeout_passes_every_place_of_a_call(store: kafkalite.Store, prepare:
 
 
 @pytest.mark.store("file")
-@pytest.mark.parametrize(
-    "make_error", [OSError, FileNotFoundError, RuntimeError, partial(TimeoutError, errno.ETIMEDOUT, "too slow")]
-)
-def test_any_exception_passes_an_append_that_wakes_a_reader(
-    store: kafkalite.Store, make_error: Any, monkeypatch: pytest.MonkeyPatch
+def test_a_timeout_passes_an_append_that_wakes_a_reader(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    make_error = partial(TimeoutError, errno.ETIMEDOUT, "too slow")
     store.topic("orders", value=kafkalite.JSON).append({})
     follow = (
         "import sys, kafkalite\nfor _ in kafkalite.connect(sys.argv[1]).topic('orders').read(until=None): print('read')"
