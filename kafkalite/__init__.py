@@ -11,6 +11,41 @@
 This package exports what applications use. All errors are in `kafkalite.errors`, the reports of `check`, `repair` and
 similar operations in `kafkalite.reports`, and the types of statistics in `kafkalite.stats`.
 
+The source has three parts. Each package's docstring has its own map, and defines its terms.
+
+The core, from the application down to the disk:
+
+    api/, aio/       the public classes, blocking and for asyncio
+    workers/         pools of worker processes
+    interceptors     the application's functions for each send and each attempt
+    backend/         the protocols that the API needs from a store, and the values that cross them
+    local/           the backend on a store's files: readers, groups and transactions
+    storage/         the engine: the journal, the index and the cleaner
+    system/          clocks, files, memory maps and locks, for each platform
+    formats/         record batches, serdes and the other encodings
+    accelerator/     the optional C version of the most frequent calls
+    runtime/         being a guest in the application's Python process
+    config           the settings
+    model, errors, reports, stats, version
+                     the public data types, and the release
+
+The optional network layer:
+
+    network/         a server for Kafka's clients, the backend on a connection, and replication
+
+The add-ons. Apart from `Store.sql`, the other two parts never import them:
+
+    tasks/           background tasks
+    sql/             SQL over topics
+    registry/        the schema registry
+    mirror/          copies topics between stores and clusters
+    backup/          continuous backup to object storage
+    console/         the web console
+    cli/, __main__   the command line
+    contrib/         integrations with other packages
+    metrics, pytest_plugin, pyinstaller/
+                     support for Prometheus, pytest and PyInstaller
+
 kafkalite is not affiliated with the Apache Software Foundation; Apache Kafka is its trademark.
 """
 

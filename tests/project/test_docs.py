@@ -254,7 +254,7 @@ def test_every_package_is_on_the_map_of_the_internals() -> None:
 
 def test_the_pages_about_the_source_name_only_files_that_exist() -> None:
     text = (DOCS / "internals.md").read_text() + (DOCS / "reading-the-source.md").read_text()
-    paths = re.findall(r"`(\w+/[\w/]+\.py)`", text)
+    paths = re.findall(r"`(\w+/[\w/]+\.(?:py|c|h))`", text)
     assert len(paths) > 40
     assert [path for path in paths if not (ROOT / "kafkalite" / path).exists() and not (ROOT / path).exists()] == []
 
