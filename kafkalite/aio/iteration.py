@@ -21,7 +21,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar, cast
 from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
-from kafkalite.api.following import Follower
+from kafkalite.api.following import KeyFollower
 from kafkalite.backend.protocols import Fetched, Reader
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
@@ -104,15 +104,15 @@ class _Feed(Generic[S]):
                 elif not await self._context.wait_until(interest, has_more, deadline):
                     raise StopAsyncIteration
 
-    def _follower(self) -> Follower | None:
+    def _follower(self) -> KeyFollower | None:
         """Return the follower of a key, if the next records come from one."""
         reader: object = self._source
-        # A `SplittingReader` splits a batch at a record that cannot be deserialized. It returns the remaining `_parts`
+        # A `SplittingReader` splits a batch at a record that cannot be deserialized. It returns the remaining `_fragments`
         # before it uses the reader that it wraps again.
-        if isinstance(reader, SplittingReader) and not reader._parts:
+        if isinstance(reader, SplittingReader) and not reader._fragments:
             reader = reader._reader
 
-        if isinstance(reader, Follower):
+        if isinstance(reader, KeyFollower):
             return reader
         return None
 
@@ -159,7 +159,7 @@ class ThreadFeed(_Feed[S]):
             raise StopAsyncIteration
         return cast("T", result)
 
-    def _start_read(self, read: Callable[[S], T], follower: Follower | None) -> "Future[Any]":
+    def _start_read(self, read: Callable[[S], T], follower: KeyFollower | None) -> "Future[Any]":
         """Start one read in a thread, and return the future result of `_read_in_thread`."""
         work = partial(self._read_in_thread, read)
         if follower is not None and follower.source.topic.settings["key_index"]:
@@ -180,7 +180,7 @@ class ThreadFeed(_Feed[S]):
             return _NOTHING_YET
 
 
-async def _sleep_while_idle(follower: Follower, deadline: Deadline) -> bool:
+async def _sleep_while_idle(follower: KeyFollower, deadline: Deadline) -> bool:
     """Sleep until a follower has records or an error to deliver. Return False if the deadline passes first."""
     woken = asyncio.Event()
     # `is_idle` means that a read would have to wait. The shared scan calls the `wakers` when that changes. They are set

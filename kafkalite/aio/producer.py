@@ -5,7 +5,7 @@ record to an open batch. At the end of the iteration, a thread *seals* the open 
 records, and commits until none remain. With `linger_ms`, the thread starts after that delay, or when a batch is full.
 
 A send takes effect when it is called, and awaiting it only waits for the outcome. On a local store, its record usually
-joins a batch at once. If that would block the loop or overtake another record, it waits in `aio.backlog` instead.
+joins a batch at once. If that would block the loop or overtake another record, it waits in `aio.send_queue` instead.
 
 The blocking producer returns a `Delivery` for each send. Its `_pending` is the batch, or for `send_many` all batches,
 and its `_token` identifies a single record there.
@@ -23,9 +23,9 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
-from kafkalite.aio.backlog import Backlog, Call, Stream
 from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
+from kafkalite.aio.send_queue import BulkSend, Call, SendQueue
 from kafkalite.aio.serializing import chunk_reader, raw_handle, serialize_record
 from kafkalite.aio.task_sends import OptionalWait, Waiters, let_errors_propagate, starts_when_called
 from kafkalite.aio.topic import Topic, handle_of
@@ -50,9 +50,9 @@ from kafkalite.system.loop.threads import call_in_loop, in_this_context
 K = TypeVar("K")
 V = TypeVar("V")
 
-STREAM_RECORDS: Final = 1_000
+CHUNK_RECORDS: Final = 1_000
 """Records that `send_many` serializes before other tasks get their turn."""
-STREAM_BYTES: Final = MIB
+CHUNK_BYTES: Final = MIB
 """The same limit in bytes."""
 
 
@@ -74,11 +74,11 @@ class _CommitScheduler:
             on_open=self._commit_later,
             on_full=self.commit_soon,
             wait_for_memory=self._check_memory,
-            drain_backlog=self._drain_backlog,
+            drain_send_queue=self._drain_send_queue,
             unreported_refusals=self._unreported_refusals,
         )
         self.producer = sync.Producer(context.store._handle, context.store._own_topic, settings, hooks)
-        self.backlog = Backlog(self.producer, self.commit_soon, context.can_read_now)
+        self.send_queue = SendQueue(self.producer, self.commit_soon, context.can_read_now)
 
         self._reset()
         lifecycle.reset_in_child(self._reset)
@@ -98,7 +98,7 @@ class _CommitScheduler:
     # Hooks of the blocking producer
 
     def _commit_later(self) -> None:
-        """Schedule the commit of a newly opened batch. Called in the loop, or in the backlog's thread."""
+        """Schedule the commit of a newly opened batch. Called in the loop, or in the send queue's thread."""
         if self._loop is None or not self._loop.is_running():
             self.producer._linger_from_now()
         elif self._loop is asyncio._get_running_loop():
@@ -123,11 +123,11 @@ class _CommitScheduler:
         if not self.producer._has_memory():
             raise sync.BufferFull
 
-    def _drain_backlog(self, deadline: Deadline) -> None:
-        self.backlog.drain(deadline)
+    def _drain_send_queue(self, deadline: Deadline) -> None:
+        self.send_queue.drain(deadline)
 
     def _unreported_refusals(self) -> list[Failure]:
-        return self.backlog.unreported_refusals()
+        return self.send_queue.unreported_refusals()
 
     # Committing
 
@@ -156,7 +156,7 @@ class _CommitScheduler:
             # The store is being closed, which commits the remaining batches.
             self._is_committing = False
         except RuntimeError:
-            # Thread pools accept no work while the interpreter exits, but the backlog may still need memory.
+            # Thread pools accept no work while the interpreter exits, but the send queue may still need memory.
             self._commit_while_requested()
 
     def _commit_while_requested(self) -> None:
@@ -203,7 +203,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         self._scheduler = _CommitScheduler(context, settings, self._on_commit)
         self._sync = self._scheduler.producer
-        self._backlog = self._scheduler.backlog
+        self._send_queue = self._scheduler.send_queue
         self.settings: Mapping[str, Any] = self._sync.settings
         self._own_loop()
         lifecycle.reset_in_child(self._reset)
@@ -312,7 +312,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         try:
             self._check_open()
             handle = handle_of(topic)
-            if loop is not None and not self._backlog.places and self._context.can_read_now():
+            if loop is not None and not self._send_queue.places and self._context.can_read_now():
                 try:
                     delivery = self._sync.send(
                         handle,
@@ -347,17 +347,17 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             deliver_at=deliver_at,
             **record,
         )
-        call = self._backlog.add_record(topic, record["key"], record["value"], in_this_context(add))
+        call = self._send_queue.add_record(topic, record["key"], record["value"], in_this_context(add))
         return OptionalWait(self._wait_for_call, call)
 
     def _refuse_in_transaction(self, method: str) -> None:
-        """Check now, because the transaction may have ended by the time that the backlog sends the records."""
+        """Check now, because the transaction may have ended by the time that the send queue sends the records."""
         self._sync._refuse_enclosed(method)
         self._sync._refuse_transactional()
 
     def _refuse(self, error: Exception, topic: object, key: Any = None, value: Any = None) -> Coroutine[Any, Any, Any]:
         """Return the outcome of a call that has failed at once."""
-        call = self._backlog.add_invalid(topic, key, value, error)
+        call = self._send_queue.add_invalid(topic, key, value, error)
         if isinstance(error, ClosedError):
             # It is too late for `close` to report this, but Python warns if a native coroutine is never awaited.
             return self._wait_for_call(call)
@@ -434,21 +434,21 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             UnsupportedError: A delay was passed for Apache Kafka.
         """
         self._own_loop()
-        chunk_bytes = min(STREAM_BYTES, max(1, self.settings["buffer_memory"] // sync.CHUNKS_PER_BUFFER))
+        chunk_bytes = min(CHUNK_BYTES, max(1, self.settings["buffer_memory"] // sync.CHUNKS_PER_BUFFER))
         try:
             self._check_open()
             handle = handle_of(topic)
             self._refuse_in_transaction("send_many")
             due_ms = due_time(delay, deliver_at, self._sync._writer)
-            reader = chunk_reader(handle, (values, keys, headers, timestamps_ms), STREAM_RECORDS, chunk_bytes)
+            reader = chunk_reader(handle, (values, keys, headers, timestamps_ms), CHUNK_RECORDS, chunk_bytes)
         except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
             interrupts.reraise()
             return self._refuse(error, topic)
 
         due: Any = None if due_ms is None else FixedDueTime(due_ms)
         send = partial(self._sync.send_many, raw_handle(handle), partition=partition, delay=due)
-        call = self._backlog.new_call(topic)
-        Stream(self._backlog, call, reader, send).start(self._loop)
+        call = self._send_queue.new_call(topic)
+        BulkSend(self._send_queue, call, reader, send).start(self._loop)
         return OptionalWait(self._wait_for_call, call, call.cancel)
 
     # Transactions
@@ -479,7 +479,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
     def _on_commit(self, error: BaseException | None) -> None:
         """Announce that a commit has freed memory, or has raised `error`. Runs in the committing thread."""
-        self._backlog.on_commit()
+        self._send_queue.on_commit()
         if self._waiters is not None and error is not None:
             call_in_loop(self._waiters.loop, self._waiters.raise_in_tasks, error)
 
@@ -497,7 +497,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             await self._running_waiters().until_done(batch)
 
         if batch.error is not None:
-            failure = self._backlog.new_failure(batch.error)
+            failure = self._send_queue.new_failure(batch.error)
             failure.deliveries.append(delivery)
             if batch.owners is not None:
                 failure.assign_to(batch.owners[delivery._token])
@@ -505,14 +505,14 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         return batch.outcome_of(delivery._token)
 
     async def _wait_for_call(self, call: Call) -> Any:
-        """Wait for a call in the backlog, and return its result or raise its error."""
+        """Wait for a call in the send queue, and return its result or raise its error."""
         if not call.is_done:
             waiters = self._running_waiters()
-            stream = call.stream
-            if stream is not None and stream.loop is not waiters.loop:
+            bulk_send = call.bulk_send
+            if bulk_send is not None and bulk_send.loop is not waiters.loop:
                 # The call was made before this loop ran.
-                stream.loop = waiters.loop
-                stream.continue_soon()
+                bulk_send.loop = waiters.loop
+                bulk_send.continue_soon()
             try:
                 await waiters.until_done(call)
             except BaseException:
@@ -587,7 +587,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             self._sync._mark_closed()
             raise
 
-        if self._backlog.failures or self._sync._queue.failed:
+        if self._send_queue.failures or self._sync._queue.failed:
             await let_errors_propagate()
 
         # This releases the producer's connections, and raises `DeliveryError` for the failures that no task received.

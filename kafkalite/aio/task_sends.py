@@ -98,7 +98,7 @@ async def let_errors_propagate() -> None:
 
 
 class _Pending(Protocol):
-    """A batch, or a call in the backlog."""
+    """A batch, or a call in the send queue."""
 
     @property
     def is_done(self) -> bool: ...

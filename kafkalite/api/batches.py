@@ -29,8 +29,8 @@ T = TypeVar("T")
 
 _new_tuple: Final[Callable[..., Any]] = tuple.__new__
 """Creates a named tuple from all its fields, without the cost of its constructor."""
-PART_RECORDS: Final = 1000
-"""The size of the parts of a batch that is split. It limits what is copied for each further error."""
+FRAGMENT_RECORDS: Final = 1000
+"""The size of the fragments of a batch that is split. It limits what is copied for each further error."""
 
 TimestampType = Literal["create", "log_append"]
 
@@ -193,27 +193,27 @@ class SplittingReader:
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
-        self._parts: list[Fetched] = []
-        """The unread parts of a batch that was split, in reverse order: the next part is at the end."""
+        self._fragments: list[Fetched] = []
+        """The unread fragments of a batch that was split, in reverse order: the next fragment is at the end."""
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
-        """Return the next part, passed through `decode`. If that is interrupted, the next call repeats it."""
-        if self._parts:
-            *later_parts, next_part = self._parts
-            return self._decode_or_split(decode, later_parts, next_part)
+        """Return the next fragment, passed through `decode`. If that is interrupted, the next call repeats it."""
+        if self._fragments:
+            *later_fragments, next_fragment = self._fragments
+            return self._decode_or_split(decode, later_fragments, next_fragment)
 
         try:
             return self._reader.take(partial(self._decode_or_split, decode, []), timeout)
         except DeserializationError:
-            raise  # The inner reader has moved past the batch, so its other records are only in `_parts`.
+            raise  # The inner reader has moved past the batch, so its other records are only in `_fragments`.
         except BaseException:
-            self._parts = []  # After an interrupt, the inner reader repeats the whole batch.
+            self._fragments = []  # After an interrupt, the inner reader repeats the whole batch.
             raise
 
-    def _decode_or_split(self, decode: Callable[[Fetched], T], later_parts: list[Fetched], fetched: Fetched) -> T:
+    def _decode_or_split(self, decode: Callable[[Fetched], T], later_fragments: list[Fetched], fetched: Fetched) -> T:
         """Decode the records before the first invalid one, or raise its error if no record is before it.
 
-        `_parts` becomes `later_parts` and the rest of `fetched`. It is set last, so that an interrupt loses nothing.
+        `_fragments` becomes `later_fragments` and the rest of `fetched`. It is set last, so that an interrupt loses nothing.
         """
         try:
             decoded = decode(fetched)
@@ -221,19 +221,19 @@ class SplittingReader:
             offsets = fetched.columns.offsets
             # The error names no record if a user's serde has refused a column, but accepted each of its entries.
             if error.record is None or len(offsets) == 1:
-                self._parts = later_parts
+                self._fragments = later_fragments
                 raise
 
-            # The first part has the records before the invalid one. If there are none, it has that record alone.
+            # The first fragment has the records before the invalid one. If there are none, it has that record alone.
             invalid_index = bisect_left(offsets, error.record.offset)
-            first_part_end = max(1, invalid_index)
-            starts = reversed(range(first_part_end, len(offsets), PART_RECORDS))
-            later_parts = later_parts + [fetched.part(start, start + PART_RECORDS) for start in starts]
+            first_fragment_end = max(1, invalid_index)
+            starts = reversed(range(first_fragment_end, len(offsets), FRAGMENT_RECORDS))
+            later_fragments = later_fragments + [fetched.part(start, start + FRAGMENT_RECORDS) for start in starts]
         else:
-            self._parts = later_parts
+            self._fragments = later_fragments
             return decoded
 
-        return self._decode_or_split(decode, later_parts, fetched.part(0, first_part_end))
+        return self._decode_or_split(decode, later_fragments, fetched.part(0, first_fragment_end))
 
 
 class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):

@@ -3,7 +3,7 @@
 The consumer group `resend-TOPIC` reads the letters. One transaction resends some of them and commits its offsets.
 
 That offset also passes the letters that a filter skips. So the same transaction appends their offsets to the topic
-`TOPIC.skipped`, as one JSON record per partition, called a *listing*:
+`TOPIC.skipped`, as one JSON record per partition, called a *skip note*:
 
     {"topic_id": "…", "partition": 0, "offsets": [3, 4, 9]}
 
@@ -84,7 +84,7 @@ class DeadLetter(NamedTuple):
     traceback: str | None = None
 
 
-class _Listing(NamedTuple):
+class _SkipNote(NamedTuple):
     """A record of `TOPIC.skipped`."""
 
     topic_id: str
@@ -109,8 +109,8 @@ def dead_letters(store: Store, topic: str) -> Iterator[DeadLetter]:
         InvalidGroupIdError: The topic's name is too long for the group `resend-TOPIC`.
         OffsetOutOfRangeError: During iteration, unread letters were removed.
     """
-    backlog = _Backlog(store, store.topic(topic, create=False))
-    return map(_parse_letter, backlog.records())
+    remaining_letters = _RemainingLetters(store, store.topic(topic, create=False))
+    return map(_parse_letter, remaining_letters.records())
 
 
 def resend(
@@ -182,10 +182,10 @@ def _skipped_topic(store: Store, letters: RawTopic) -> RawTopic | None:
         return None
 
 
-def _parse_listing(record: RawRecord) -> _Listing:
+def _parse_skip_note(record: RawRecord) -> _SkipNote:
     try:
         fields = json.loads(record.value or b"")
-        return _Listing(fields["topic_id"], int(fields["partition"]), set(map(int, fields["offsets"])))
+        return _SkipNote(fields["topic_id"], int(fields["partition"]), set(map(int, fields["offsets"])))
     except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise ConfigError(
             f"resend keeps its state in the topic {record.topic!r}, but the record at offset {record.offset} was not "
@@ -226,7 +226,7 @@ def _positions(store: Store, topic: RawTopic) -> dict[int, int]:
     return {number: max(start, committed_offsets.get(number, 0)) for number, start in log_starts.items()}
 
 
-class _Backlog:
+class _RemainingLetters:
     """Where the letters are that have not been resent.
 
     A concurrent `resend` moves letters to the end of `TOPIC.skipped`. That topic is therefore read after the groups'
@@ -243,20 +243,20 @@ class _Backlog:
         skipped_topic = _skipped_topic(store, letters)
         if skipped_topic is None:
             return
-        listing_starts = _positions(store, skipped_topic)
+        skip_note_starts = _positions(store, skipped_topic)
 
-        # All listings are in partition 0.
+        # All skip notes are in partition 0.
         topics = skipped_topic._backend.topics
         _, high_watermark = topics.bounds(skipped_topic._state, [0])[0]
         _, last_stable_offset = topics.stable_bounds(skipped_topic._state, [0])[0]
         self.is_complete = last_stable_offset >= high_watermark
 
-        for listing in map(_parse_listing, skipped_topic.read(start=listing_starts)):
-            # A listing with another id belongs to a deleted topic of the same name.
-            if listing.topic_id == letters.topic_id:
+        for skip_note in map(_parse_skip_note, skipped_topic.read(start=skip_note_starts)):
+            # A skip note with another id belongs to a deleted topic of the same name.
+            if skip_note.topic_id == letters.topic_id:
                 # `records` reads all letters from `start` on anyway, and must not yield one twice.
-                start = self._starts.get(listing.partition, 0)
-                self._skipped[listing.partition].update(offset for offset in listing.offsets if offset < start)
+                start = self._starts.get(skip_note.partition, 0)
+                self._skipped[skip_note.partition].update(offset for offset in skip_note.offsets if offset < start)
 
     def is_skipped(self, record: RawRecord) -> bool:
         """Return whether a letter is listed in `TOPIC.skipped`."""
@@ -312,14 +312,14 @@ class _Resender:
 
         # A concurrent call may still hold letters that this one selects, or may have skipped them.
         while True:
-            backlog = _Backlog(self._store, self._letters)
-            unseen_letter = self._first_unseen(backlog, ends)
-            if unseen_letter is None and backlog.is_complete:
+            remaining_letters = _RemainingLetters(self._store, self._letters)
+            unseen_letter = self._first_unseen(remaining_letters, ends)
+            if unseen_letter is None and remaining_letters.is_complete:
                 skipped_count = sum(map(len, self._rejected.values()))
                 return ResendReport(dict(self._sent_counts), skipped_count, self._lost_count)
 
-            if backlog.progress() != progress:
-                progress = backlog.progress()
+            if remaining_letters.progress() != progress:
+                progress = remaining_letters.progress()
                 deadline = clock.Deadline(MAX_STALL_SECONDS)
             elif deadline.passed():
                 name = self._letters.name
@@ -333,14 +333,14 @@ class _Resender:
             if unseen_letter is None:
                 # Only an open transaction in `TOPIC.skipped` is left to wait for.
                 continue
-            if backlog.is_skipped(unseen_letter):
+            if remaining_letters.is_skipped(unseen_letter):
                 self._consume_skipped()
             else:
                 self._consume_new()
 
-    def _first_unseen(self, backlog: _Backlog, ends: Mapping[int, int]) -> RawRecord | None:
-        """Return the backlog's first letter before `ends` that this call's filter has not rejected, if any."""
-        for record in backlog.records():
+    def _first_unseen(self, remaining_letters: _RemainingLetters, ends: Mapping[int, int]) -> RawRecord | None:
+        """Return the first remaining letter before `ends` that this call's filter has not rejected, if any."""
+        for record in remaining_letters.records():
             if record.offset < ends.get(record.partition, 0) and record.offset not in self._rejected[record.partition]:
                 return record
         return None
@@ -355,20 +355,20 @@ class _Resender:
 
     def _listed_letters(self, record: RawRecord) -> list[RawRecord | None]:
         """Return the letters that a record of skipped offsets lists, and None for each one that is lost."""
-        listing = _parse_listing(record)
+        skip_note = _parse_skip_note(record)
         offsets = {}
-        if listing.topic_id == self._letters.topic_id:
-            offsets[listing.partition] = listing.offsets
+        if skip_note.topic_id == self._letters.topic_id:
+            offsets[skip_note.partition] = skip_note.offsets
 
         letters: list[RawRecord | None] = list(_read_offsets(self._letters, offsets))
-        lost_count = len(listing.offsets) - len(letters)
+        lost_count = len(skip_note.offsets) - len(letters)
         return letters + [None] * lost_count
 
     def _consume(self, topic: RawTopic, letters_of: Callable[[RawRecord], Iterable[RawRecord | None]]) -> None:
         """Resend or skip the letters for the records of a topic, in the partitions that this member gets."""
         group = self._store.consumer_group(f"resend-{topic.name}", topic, enable_auto_commit=False)
 
-        # If the member is fenced, `run` finds the letters of its aborted transaction in the backlog.
+        # If the member is fenced, `run` finds the letters of its aborted transaction among the remaining ones.
         with contextlib.suppress(FencedMemberError), group:
             letter_lists = map(letters_of, group.records(until="end"))
             has_more = True
@@ -379,9 +379,9 @@ class _Resender:
                 self._lost_count += lost_count
 
     @cached_property
-    def _listings(self) -> Topic[Any, Any]:
+    def _skip_notes(self) -> Topic[Any, Any]:
         """The topic of skipped offsets, created when it is first needed."""
-        # With unlimited retention, no listing expires while its letters still wait to be resent.
+        # With unlimited retention, no skip note expires while its letters still wait to be resent.
         return self._store.topic(f"{self._letters.name}.skipped", value=JSON, retention_ms=-1)
 
     def _fill(
@@ -422,8 +422,8 @@ class _Resender:
                 break
 
         for partition, offsets in skipped_offsets.items():
-            listing = {"topic_id": self._letters.topic_id, "partition": partition, "offsets": offsets}
-            transaction.send(self._listings, listing, partition=0)
+            skip_note = {"topic_id": self._letters.topic_id, "partition": partition, "offsets": offsets}
+            transaction.send(self._skip_notes, skip_note, partition=0)
         return sent_counts, lost_count, size > max_bytes
 
     def _send(self, transaction: Transaction, letter: DeadLetter) -> str:

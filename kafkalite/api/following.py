@@ -1,7 +1,7 @@
 """Followers of a key: `read(key=..., until=None)`.
 
 The followers of a topic in one store handle share a `Scan`, a thread that reads the new records. When it meets a
-followed key, it marks those offsets as *due* for that key's followers, and wakes them. A `Follower` reads its due
+followed key, it marks those offsets as *due* for that key's followers, and wakes them. A `KeyFollower` reads its due
 offsets itself, as a bounded `read(key=...)` does. So a slow follower buffers no records, only ranges of offsets.
 
 A scan starts at the last stable offset; what a follower needs before that is due when it joins. A scan never changes
@@ -71,7 +71,7 @@ class Scan:
         self._partition_count = partition_count
         self.positions = positions
         """By partition, the offset before which the followers have been notified."""
-        self.followers = WeakValueDictionary[bytes | None, WeakSet[Follower]]()
+        self.followers = WeakValueDictionary[bytes | None, WeakSet[KeyFollower]]()
         """The followers of each key. Only they keep their set alive, so a key disappears with its last follower."""
         self.recent = deque[tuple[int, Fetched]](maxlen=RECENT_BATCHES)
         """The last batches of a remote topic without a key index, where a follower's own read needs a new consumer.
@@ -203,7 +203,7 @@ class Scan:
         self._wake_all()
 
 
-class Follower:
+class KeyFollower:
     """A `Reader` of `source.only_key` without an end. It first returns the records of `history`.
 
     `partition_of` is passed for an indexed key, unless the user chose a partition. The follower asks it again for each

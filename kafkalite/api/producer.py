@@ -92,7 +92,7 @@ RECORDS_PER_CHUNK: Final = 10_000
 """How many records `send_many` takes from its lists at a time, at most."""
 CHUNKS_PER_BUFFER: Final = 4
 """How many chunks of `send_many` fit in `buffer_memory`. The rest leaves room for their encoded copies."""
-STREAM_COMMIT_BYTES: Final = 1024 * 1024
+LAZY_COMMIT_BYTES: Final = 1024 * 1024
 """How many bytes of full batches share a flush while `send_many` reads a lazy iterable."""
 RECORD_OVERHEAD: Final = 8
 """The bytes that `send` counts for each record, in addition to its key, value and headers."""
@@ -125,8 +125,8 @@ class CommitHooks(NamedTuple):
     """Called after a batch was sealed. It commits the batch, or arranges its commit."""
     wait_for_memory: Callable[[], None]
     """Returns when `buffer_memory` has room for another batch, or raises."""
-    drain_backlog: Callable[[Deadline], None] = lambda _: None
-    """Returns when all earlier sends are in batches, or raises. Only asyncio has others (`aio.backlog`)."""
+    drain_send_queue: Callable[[Deadline], None] = lambda _: None
+    """Returns when all earlier sends are in batches, or raises. Only asyncio has others (`aio.send_queue`)."""
     unreported_refusals: Callable[[], list[Failure]] = list
     """Returns the records that have reached no batch, and whose errors the program has not received."""
 
@@ -233,7 +233,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._writer, self.settings, lambda topic: self._builders[topic].encoder, is_remote=self._backend.is_remote
         )
         self._is_commit_scheduled = False
-        self._streaming_threads: set[int] = set()
+        self._lazy_send_threads: set[int] = set()
         """The threads in which `send_many` is reading a lazy iterable."""
 
     def __repr__(self) -> str:
@@ -687,7 +687,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         columns = (values, keys, headers, timestamps_ms)
 
         if bulk.has_lazy_column(columns):
-            return delivery_of(self._send_stream(topic, target, columns, partition, due_ms))
+            return delivery_of(self._send_lazily(topic, target, columns, partition, due_ms))
 
         pending = PendingGroup()
         chunk_bytes = max(1, self.settings["buffer_memory"] // CHUNKS_PER_BUFFER)
@@ -696,7 +696,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._hooks.on_full()
         return delivery_of(pending)
 
-    def _send_stream(
+    def _send_lazily(
         self, topic: Any, target: _SendTarget, columns: Sequence[bulk.Column], partition: int | None, due_ms: int | None
     ) -> PendingGroup:
         """Send the records of lazy columns one by one, and commit the last batches without lingering."""
@@ -704,12 +704,12 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         encoder = target.encoder
         due: Any = None if due_ms is None else FixedDueTime(due_ms)
         _, keys, _, _ = columns
-        # `send` would put a short stream without keys into a single partition, whereas a list is spread evenly.
+        # `send` would put a short lazy send without keys into a single partition, whereas a list is spread evenly.
         rotates_partitions = partition is None and keys is None and encoder.state.partition_count > 1
         first_partition = encoder.next_keyless_partition()
 
         try:
-            self._streaming_threads.add(threading.get_ident())
+            self._lazy_send_threads.add(threading.get_ident())
             for index, (value, key, headers, timestamp_ms) in enumerate(bulk.read_rows(columns)):
                 if rotates_partitions:
                     partition = (first_partition + index) % encoder.state.partition_count
@@ -732,19 +732,19 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
                 if pending.failed_bytes:
                     self._limit_failures(pending)
         finally:
-            self._streaming_threads.discard(threading.get_ident())
+            self._lazy_send_threads.discard(threading.get_ident())
 
-        self._end_stream()
+        self._end_lazy_send()
         return pending
 
     def _limit_failures(self, pending: PendingGroup) -> None:
-        """Raise `DeliveryError` if a stream's failed records, which cannot be freed, exceed `buffer_memory`."""
+        """Raise `DeliveryError` if a lazy send's failed records, which cannot be freed, exceed `buffer_memory`."""
         if pending.failed_bytes > self.settings["buffer_memory"]:
             failures = [failure for batch in pending.failed_batches() for failure in batch.failures()]
             raise DeliveryError(f"send_many has stopped, because {_describe_failures(failures)}", tuple(failures))
 
     @lifecycle.call
-    def _end_stream(self) -> None:
+    def _end_lazy_send(self) -> None:
         if not self._closed:  # The iterable may have closed the producer, which has committed everything.
             self._seal_all()
             self._hooks.on_full()
@@ -845,7 +845,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _begin_transaction(self, transaction: "kafkalite.Transaction") -> None:
         """Refuse plain sends from now on, and commit the earlier ones, so that they precede the transaction."""
-        self._hooks.drain_backlog(Deadline(self._max_block))
+        self._hooks.drain_send_queue(Deadline(self._max_block))
         with self._queue.lock:
             self._check_open()
             if self._transaction is not None:
@@ -888,8 +888,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     @lifecycle.call
     def _commit_sealed(self) -> None:
         """Commit the sealed batches, or have the queue's thread do it. Then wait while `buffer_memory` is full."""
-        if threading.get_ident() in self._streaming_threads and self._queue.bytes < STREAM_COMMIT_BYTES:
-            # More batches are about to follow, and a flush for each would limit the stream to the disk's latency.
+        if threading.get_ident() in self._lazy_send_threads and self._queue.bytes < LAZY_COMMIT_BYTES:
+            # More batches are about to follow, and a flush for each would limit the lazy send to the disk's latency.
             self._linger_from_now()
             self._wait_for_memory()
             return
@@ -984,7 +984,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._flush(Deadline(timeout))
 
     def _flush(self, deadline: Deadline) -> None:
-        self._hooks.drain_backlog(deadline)
+        self._hooks.drain_send_queue(deadline)
         self._seal_all()
         self._queue.flush(deadline)
 

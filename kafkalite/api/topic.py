@@ -31,7 +31,7 @@ from kafkalite.api import enclosing, interception
 from kafkalite.api.batches import Batches, RecordBatch, decode_records, error_with_record
 from kafkalite.api.display import Tail
 from kafkalite.api.enclosing import may_be_enclosed
-from kafkalite.api.following import Follower
+from kafkalite.api.following import KeyFollower
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Handle, Owner
 from kafkalite.api.history import KeyReader, TransactionKeyReader
 from kafkalite.api.interception import send_hooks
@@ -918,7 +918,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         # Without an index, only a scan can find the key. Followers of keys share one.
         if not source.topic.settings["key_index"]:
             if until is None:
-                return Follower(self._handle, source, wait)
+                return KeyFollower(self._handle, source, wait)
             return open_reader(self._backend, [source], until, wait)
 
         # An indexed key is in one partition. "earliest" and "end" are left open, so that the first page of the history
@@ -935,7 +935,7 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
             return self._history_to_end(history, wait)
         if until is None:
             partition_of = self._encoder.partition_of if partition is None else None
-            return Follower(self._handle, source, wait, history, partition_of)
+            return KeyFollower(self._handle, source, wait, history, partition_of)
         return history
 
     def _history_to_end(self, history: KeyReader, wait: Wait | None, max_records: int = INT64_MAX) -> Reader:

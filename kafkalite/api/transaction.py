@@ -122,8 +122,8 @@ class Participant(Protocol):
     def has_writes(self) -> bool:
         """Return whether the commit must call `write`. This must not block."""
 
-    def write(self, part: "Transaction") -> None:
-        """Read and send, before each try of the commit. The new transaction `part` is stored with that try.
+    def write(self, contribution: "Transaction") -> None:
+        """Read and send, before each try of the commit. The new transaction `contribution` is stored with that try.
 
         It does not see the records of the main transaction, and its deliveries never complete.
         """
@@ -213,7 +213,7 @@ class _Batches:
     def add_columns(
         self,
         encoder: TopicEncoder[Any, Any],
-        parts: Sequence[tuple[int, RawColumns]],
+        by_partition: Sequence[tuple[int, RawColumns]],
         log_ids: Sequence[int],
         expected_offset: int | None,
         size: int,
@@ -221,7 +221,7 @@ class _Batches:
     ) -> list[PendingBatch]:
         """Add each partition's columns as new batches, after its existing ones. Return the new batches."""
         batches: list[PendingBatch] = []
-        for partition, columns in parts:
+        for partition, columns in by_partition:
             if builder := self.builders.get(encoder.state):
                 builder.close_partition(partition)
             for batch_columns in columns.split(encoder.state.limit_batch_bytes(self.batch_size)):
@@ -821,12 +821,12 @@ class Transaction(metaclass=AnswersHabits):
             size = columns.size + RECORD_OVERHEAD * len(columns.values)
             size += HEADER_OVERHEAD * header_count(columns.headers or ())
             log_ids = encoder.state.log_ids
-            parts = encoder.by_partition(columns, partition) if columns.values else []
+            by_partition = encoder.by_partition(columns, partition) if columns.values else []
             batch_bytes = encoder.state.limit_batch_bytes(self._batches.batch_size)
-            batch_count = sum(len(part.split(batch_bytes)) for _, part in parts)
+            batch_count = sum(len(partition_columns.split(batch_bytes)) for _, partition_columns in by_partition)
             self._check_size(size + batch_count * MAX_OVERHEAD)
 
-            if not parts:
+            if not by_partition:
                 # No batch can carry the expected end offset, so it becomes an expectation. Those are checked before
                 # anything is appended, whereas the user's offset includes the transaction's earlier records.
                 expectations = encoder.expectations_without_records(partition, expected_end_offset, expected_key_offset)
@@ -835,13 +835,13 @@ class Transaction(metaclass=AnswersHabits):
                     self._expectations.append(expectation._replace(offset=expectation.offset - earlier_count))
             elif expected_key_offset is not None:
                 # All records must have the same key, and therefore the same partition.
-                key_partition, _ = parts[0]
+                key_partition, _ = by_partition[0]
                 self._expect_key(encoder, key_partition, single_key(columns.keys), expected_key_offset)
 
-            batches = self._batches.add_columns(encoder, parts, log_ids, expected_end_offset, size, due_ms)
+            batches = self._batches.add_columns(encoder, by_partition, log_ids, expected_end_offset, size, due_ms)
             if encoder.state in self._views and not due_ms:
-                for number, part in parts:
-                    self._views[encoder.state].write_many(number, part)
+                for number, partition_columns in by_partition:
+                    self._views[encoder.state].write_many(number, partition_columns)
             pending = PendingGroup()
             pending.add_chunk(batches)
             return delivery_of(pending)
@@ -1107,7 +1107,7 @@ class Transaction(metaclass=AnswersHabits):
             while True:
                 commit = self._new_commit(member_offsets)
                 if participant is not None and participant.has_writes():
-                    self._add_part(participant, commit, deadline)
+                    self._add_contribution(participant, commit, deadline)
                 try:
                     self._store(commit, deadline, seconds)
                     break
@@ -1184,19 +1184,19 @@ class Transaction(metaclass=AnswersHabits):
             commit.expectations = [*commit.expectations, *view.expectations()]
         return commit
 
-    def _add_part(self, participant: Participant, commit: Commit, deadline: Deadline) -> None:
+    def _add_contribution(self, participant: Participant, commit: Commit, deadline: Deadline) -> None:
         """Add a participant's reads and writes to a commit, through a transaction that only collects them."""
-        part = Transaction(self._store_handle, self._writer, self._open_topic, self._settings)
-        part._phase = TransactionPhase.OPEN
-        part._max_bytes = self._max_bytes
-        part._batches.bytes = self._batches.bytes
-        calls.within(deadline, participant.write, part)
+        contribution = Transaction(self._store_handle, self._writer, self._open_topic, self._settings)
+        contribution._phase = TransactionPhase.OPEN
+        contribution._max_bytes = self._max_bytes
+        contribution._batches.bytes = self._batches.bytes
+        calls.within(deadline, participant.write, contribution)
 
-        part_commit = part._new_commit(None)
-        commit.appends = [*commit.appends, *part_commit.appends]
-        commit.expectations = [*commit.expectations, *part_commit.expectations]
-        commit.cancellations = [*commit.cancellations, *part_commit.cancellations]
-        commit.min_free = max(commit.min_free, part_commit.min_free)
+        contribution_commit = contribution._new_commit(None)
+        commit.appends = [*commit.appends, *contribution_commit.appends]
+        commit.expectations = [*commit.expectations, *contribution_commit.expectations]
+        commit.cancellations = [*commit.cancellations, *contribution_commit.cancellations]
+        commit.min_free = max(commit.min_free, contribution_commit.min_free)
 
     def _store(self, commit: Commit, deadline: Deadline, seconds: float) -> None:
         """Pass a commit to the writer, unless it has nothing to write or to check."""

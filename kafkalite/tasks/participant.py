@@ -25,11 +25,11 @@ class TaskParticipant:
         """Return whether there are late writes."""
         return bool(self.late_writes)
 
-    def write(self, part: Transaction) -> None:
+    def write(self, contribution: Transaction) -> None:
         """Run the late writes."""
-        self._part = part
+        self._part = contribution
         for write in self.late_writes:
-            write(part)
+            write(contribution)
 
     def recover(self, refusal: StoreFullError | OffsetConflictError) -> bool:
         """Return whether room was made, or whether the conflict may be that of a late write."""

@@ -11,8 +11,8 @@ except RuntimeError as error:
     )
     raise
 
+from kafkalite.workers.lineage import PoolStatus, WorkerStatus
 from kafkalite.workers.pool import run
-from kafkalite.workers.slot import PoolStatus, WorkerStatus
 from kafkalite.workers.time_limits import time_limit
 
 __all__ = ["PoolStatus", "WorkerStatus", "run", "time_limit"]

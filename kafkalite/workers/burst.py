@@ -12,7 +12,7 @@ from kafkalite.model import TopicPartition
 from kafkalite.runtime.log import plural
 from kafkalite.system import clock
 from kafkalite.system.backoff import Backoff
-from kafkalite.workers.link import SupervisorLink
+from kafkalite.workers.supervisor_link import SupervisorLink
 
 CHECK_BACKOFF: Final = Backoff(initial=0.01, factor=1.5, maximum=0.5, jitter=0)
 """How often a worker that has reached its ends checks whether the other members have."""

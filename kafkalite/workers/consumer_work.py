@@ -9,9 +9,9 @@ Its `Order` says which records may run, and keeps the positions. Only a single r
     a commit, by a conflict, fencing or an outage      the same records run again, unless they were stored
 
 The supervisor keeps the `History` of the records that have failed, so a partition can move to another worker while one
-waits for its retry. It has no history of other pools; `marks` tell of their crashes.
+waits for its retry. It has no history of other pools; `crash_marks` tell of their crashes.
 
-A *mark* is metadata that is committed with an offset before certain records run (`marks`). The next commit removes it.
+A *mark* is metadata that is committed with an offset before certain records run (`crash_marks`). The next commit removes it.
 With order by key, the metadata also lists the finished records after the offset (`finished_note`).
 A *burst* is a run with until="end". `ends` are the offsets at which it stops reading, and are None in any other run.
 """
@@ -42,11 +42,10 @@ from kafkalite.system.clock import Deadline
 from kafkalite.workers import finished_note
 from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.burst import Burst
+from kafkalite.workers.crash_marks import RANGE_RECORDS, CrashMark, CrashMarks
 from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure, failure_with_stack
 from kafkalite.workers.history import NO_HISTORY, BatchLimit, History, PartitionHistory
-from kafkalite.workers.key_order import WINDOW_RECORDS, KeyOrder
-from kafkalite.workers.link import SupervisorLink
-from kafkalite.workers.marks import RANGE_RECORDS, Mark, Marks
+from kafkalite.workers.key_order import LOOKAHEAD_RECORDS, KeyOrder
 from kafkalite.workers.messages import (
     BatchFailed,
     HistoryRequest,
@@ -55,9 +54,10 @@ from kafkalite.workers.messages import (
     TurnRequest,
     position_text,
 )
-from kafkalite.workers.order import Ends, Order, Taken, owns
+from kafkalite.workers.order import AttemptRecords, Ends, Order, owns
 from kafkalite.workers.partition_order import PartitionOrder
 from kafkalite.workers.reporting import fail_pool, give_up, log_failure
+from kafkalite.workers.supervisor_link import SupervisorLink
 from kafkalite.workers.suspects import MAX_CRASHES
 from kafkalite.workers.transactions import Transactions
 from kafkalite.workers.work import POLL_SECONDS, RunningAttempts, log_retry, retry_or_discard
@@ -137,7 +137,7 @@ class ConsumerWork:
         self._has_batches = self._full_size > 1 and not handling.orders_by_key
         commits_rarely = self._auto_commits and handling.batch_size is None
         self._range_size = RANGE_RECORDS if commits_rarely else self._full_size
-        self._marks = Marks(job.settings["pool_id"], self._commit_mark, commits_rarely=commits_rarely)
+        self._marks = CrashMarks(job.settings["pool_id"], self._commit_mark, commits_rarely=commits_rarely)
         self._burst = None if job.ends is None else Burst(store._backend, link, job.ends)
         self._transactions: Transactions | None = None
         if handling.is_transactional:
@@ -150,7 +150,7 @@ class ConsumerWork:
         self._next_commit = Deadline(0)
         """After a failed commit of the positions, when to try again."""
         self._states: dict[Hashable, _PartitionState] = {}
-        self._taken: dict[Attempt, Taken] = {}
+        self._taken: dict[Attempt, AttemptRecords] = {}
         """The serialized records of each running attempt, which must be given back to the order."""
 
     def _new_group(self) -> ConsumerGroup[Any, Any]:
@@ -174,7 +174,7 @@ class ConsumerWork:
         """Return how many records of a partition are normally taken at a time, and the order that takes them."""
         handling = self._job.handling
         if handling.orders_by_key:
-            return max(WINDOW_RECORDS, handling.concurrency), KeyOrder(self._member, self._prepare_take, self.sends)
+            return max(LOOKAHEAD_RECORDS, handling.concurrency), KeyOrder(self._member, self._prepare_take, self.sends)
         if handling.batch_size is None and not handling.is_transactional:
             return 1, PartitionOrder(self._member, self._prepare_take, None)
         return self._timer.max_records, PartitionOrder(self._member, self._prepare_take, self._timer)
@@ -263,7 +263,7 @@ class ConsumerWork:
         # After a `seek`, the partition's next records must not run beside its earlier ones.
         self._running.wait_for(lambda attempt: not self._order.is_current(self._taken[attempt]))
 
-    def checkpoint(self) -> None:
+    def save_progress(self) -> None:
         """Commit the positions, and remove the marks of the in-flight records: a kill would not be their fault."""
         if self._link.is_aborted:
             return
@@ -382,7 +382,7 @@ class ConsumerWork:
             if not self._commit_positions():
                 seconds = OUTAGE_SECONDS
             elif self._may_take_now(ends):
-                return True  # The commit has made room in a window.
+                return True  # The commit has made room in a lookahead.
 
         deadline = Deadline(seconds)
         if not self._order.is_filling() and member.wait(ends, deadline):
@@ -429,7 +429,7 @@ class ConsumerWork:
         log_id = self._link.log_id(topic.name, number, topic.topic_id)
 
         metadata = self._metadata_at(partition, position)
-        mark = Mark.parse(position, metadata)
+        mark = CrashMark.parse(position, metadata)
         self._marks.load(partition, mark)
 
         is_own_mark = self._marks.is_own(mark)
@@ -452,7 +452,7 @@ class ConsumerWork:
             return ""  # Then one crash is not counted.
         return metadata if offset == position else ""
 
-    def _new_attempt(self, taken: Taken) -> Attempt | None:
+    def _new_attempt(self, taken: AttemptRecords) -> Attempt | None:
         """Return an attempt at records. Otherwise give them back: the first is not due yet, or gets no attempt."""
         state = self._states[taken.partition]
         offset = taken.offset
@@ -497,7 +497,7 @@ class ConsumerWork:
         self._taken[attempt] = taken
         return attempt
 
-    def _check_history(self, taken: Taken, history: History) -> bool:
+    def _check_history(self, taken: AttemptRecords, history: History) -> bool:
         """Return whether the first record may run now. Otherwise it is discarded or delayed."""
         if history.attempts >= self._job.max_attempts:
             reason = _failure_reason(history.attempts, f"by exceeding {history.exceeded_limit}")
@@ -514,7 +514,7 @@ class ConsumerWork:
             return False
         return True
 
-    def _note_lost_worker(self, taken: Taken, history: History) -> None:
+    def _note_lost_worker(self, taken: AttemptRecords, history: History) -> None:
         """Commit the retry note for an attempt that has ended its worker, which could not do that itself."""
         if history.exceeded_limit:
             note = retry_note.encode(history.attempts, f"a timeout after {history.exceeded_limit}")
@@ -524,7 +524,7 @@ class ConsumerWork:
             return
         self._marks.annotate(taken.partition, taken.offset, note)
 
-    def _isolate_failed_records(self, taken: Taken, histories: PartitionHistory) -> None:
+    def _isolate_failed_records(self, taken: AttemptRecords, histories: PartitionHistory) -> None:
         """Shorten a batch so that a record with a history starts an attempt. One that has failed runs by itself."""
         offsets = taken.fetched.columns.offsets
         if len(offsets) == 1:
@@ -538,10 +538,10 @@ class ConsumerWork:
         if later_offsets:
             self._shorten(taken, bisect_left(offsets, min(later_offsets)))
 
-    def _shorten(self, taken: Taken, count: int) -> None:
+    def _shorten(self, taken: AttemptRecords, count: int) -> None:
         taken.fetched = self._member().shorten(taken.partition, taken.fetched, count)
 
-    def _decode(self, taken: Taken) -> RecordBatch[Any, Any] | None:
+    def _decode(self, taken: AttemptRecords) -> RecordBatch[Any, Any] | None:
         """Deserialize the records before the first invalid one. If there are none, discard that record."""
         offsets = taken.fetched.columns.offsets
         try:
@@ -556,16 +556,16 @@ class ConsumerWork:
         self._shorten(taken, max(1, valid_count))
         return self._decode(taken)
 
-    def _mark(self, taken: Taken, crashes: int) -> None:
+    def _mark(self, taken: AttemptRecords, crashes: int) -> None:
         """Commit a crash mark at the first record, if one is needed and no earlier record is unfinished."""
         if self._marks.is_needed(taken.partition, taken.offset, crashes) and self._is_oldest(taken):
             self._marks.write(taken.partition, taken.offset, crashes, self._range_size)
 
-    def _is_oldest(self, taken: Taken) -> bool:
+    def _is_oldest(self, taken: AttemptRecords) -> bool:
         """Return whether the first offset may be committed. With order by key, an earlier record may be unfinished."""
         return self._order.is_current(taken) and self._order.position_after(taken, 0) == taken.offset
 
-    def _unmark(self, taken: Taken, finished_count: int) -> None:
+    def _unmark(self, taken: AttemptRecords, finished_count: int) -> None:
         """Remove the crash mark of these records, if any, because they have not killed the pool."""
         if self._marks.is_marked(taken.partition, taken.offset) and self._order.is_current(taken):
             self._marks.remove(taken.partition, self._order.position_after(taken, finished_count))
@@ -590,7 +590,7 @@ class ConsumerWork:
         if self._job.handling.batch_size is not None and self._auto_commits:
             self._commit_positions()
 
-    def _resize_batches(self, taken: Taken, handled_count: int) -> None:
+    def _resize_batches(self, taken: AttemptRecords, handled_count: int) -> None:
         """Choose the size of a partition's next batch, after a successful one."""
         history = self._state_of(taken).history
         limit = history.batch_limit
@@ -760,7 +760,7 @@ class ConsumerWork:
         self._record_retry(taken, taken.offset, attempts, due_ms)
         self._delay(taken, due_ms)
 
-    def _record_retry(self, taken: Taken, offset: int, attempts: int, due_ms: int) -> None:
+    def _record_retry(self, taken: AttemptRecords, offset: int, attempts: int, due_ms: int) -> None:
         if not self._order.is_current(taken):
             return
         state = self._state_of(taken)
@@ -780,7 +780,7 @@ class ConsumerWork:
 
     def _discard(
         self,
-        taken: Taken,
+        taken: AttemptRecords,
         reason: str,
         attempts: int,
         failure: AttemptFailure = NO_EXCEPTION,
@@ -831,7 +831,7 @@ class ConsumerWork:
             log_failure(link, logging.ERROR, f"{text}; sent to {letter_topic!r}", report(), failure.lines)
             self._finish(taken, 1)
 
-    def _send_dead_letter(self, taken: Taken, message: str, attempts: int) -> None:
+    def _send_dead_letter(self, taken: AttemptRecords, message: str, attempts: int) -> None:
         if not self._order.is_current(taken):
             raise errors.FencedMemberError("the worker has lost the partition")
         next_offset = self._order.position_after(taken, 1)
@@ -839,16 +839,16 @@ class ConsumerWork:
 
     # Giving records back to the order
 
-    def _state_of(self, taken: Taken) -> _PartitionState:
+    def _state_of(self, taken: AttemptRecords) -> _PartitionState:
         return self._states[taken.partition]
 
-    def _end(self, attempt: Attempt) -> Taken:
+    def _end(self, attempt: Attempt) -> AttemptRecords:
         """Abort an attempt's transaction unless it is committed, and return its records."""
         if attempt.transaction is not None:
             attempt.transaction.close()
         return self._taken.pop(attempt)
 
-    def _finish(self, taken: Taken, count: int) -> None:
+    def _finish(self, taken: AttemptRecords, count: int) -> None:
         """Finish the first `count` records, and let the others run again."""
         if count:
             state = self._state_of(taken)
@@ -857,7 +857,7 @@ class ConsumerWork:
         self._unmark(taken, count)
         self._order.finish(taken, count)
 
-    def _delay(self, taken: Taken, due_ms: int) -> None:
+    def _delay(self, taken: AttemptRecords, due_ms: int) -> None:
         # With order by key, later records run meanwhile, and the mark stands for those too.
         is_searching = self._marks.is_searching(taken.partition, taken.offset)
         if is_searching or not self._job.handling.orders_by_key:

@@ -20,10 +20,10 @@ from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.executors import Executor
 from kafkalite.workers.failures import AttemptFailure, PoolFailure
 from kafkalite.workers.handler import Handler
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Ended, Job, MaxJobsReached, Ready, TurnEnded
 from kafkalite.workers.reporting import fail_pool, stand_in
 from kafkalite.workers.returned_work import ReturnedWork
+from kafkalite.workers.supervisor_link import SupervisorLink
 from kafkalite.workers.time_limits import describe_hang
 from kafkalite.workers.work import POLL_SECONDS, Work
 
@@ -43,8 +43,8 @@ class Dispatcher:
         self._free_seats = list(link.seats)
         self._running: set[Attempt] = set()
         self._running_bytes = 0
-        self._needs_checkpoint = True
-        """Whether attempts have started or ended since the last checkpoint."""
+        self._needs_save = True
+        """Whether attempts have started or ended since the last save."""
         self._exit_error: BaseException | None = None
         """The exception with which a handler has asked the worker to exit."""
         self._forks = lifecycle.forks
@@ -86,7 +86,7 @@ class Dispatcher:
         try:
             has_work = True
             while has_work and not link.is_stopping and not self._handler.has_reached_max_jobs():
-                has_work = self._step()
+                has_work = self._dispatch_once()
 
             # The replacement of a retired worker gets partitions only if this one takes part in the rebalance.
             while link.is_retired and self._running:
@@ -103,7 +103,7 @@ class Dispatcher:
         if self._exit_error is not None:
             raise self._exit_error
 
-    def _step(self) -> bool:
+    def _dispatch_once(self) -> bool:
         """Start one attempt, or wait briefly for the running ones. Return False if there is nothing left to do."""
         is_idle = not self._running
         attempt = None
@@ -148,7 +148,7 @@ class Dispatcher:
         self._link.header.started += 1
         self._running.add(attempt)
         self._running_bytes += attempt.size_bytes
-        self._needs_checkpoint = True
+        self._needs_save = True
         try:
             self._executor.start(attempt)
         except Exception:
@@ -193,15 +193,15 @@ class Dispatcher:
         while not ended.empty():
             self._apply_outcome(ended.get())
 
-        if self._link.is_stopping and self._running and self._needs_checkpoint:
-            self._needs_checkpoint = False
-            self.work.checkpoint()
-            self._link.header.running_at_checkpoint = len(self._running)
+        if self._link.is_stopping and self._running and self._needs_save:
+            self._needs_save = False
+            self.work.save_progress()
+            self._link.header.running_at_save = len(self._running)
 
     def _apply_outcome(self, attempt: Attempt) -> None:
         self._running.remove(attempt)
         self._running_bytes -= attempt.size_bytes
-        self._needs_checkpoint = True
+        self._needs_save = True
         # With interceptors, the outcome is applied in the context variables that the last call has left.
         if attempt.context is None:
             self._act_on_outcome(attempt)

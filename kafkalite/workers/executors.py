@@ -13,8 +13,8 @@ from typing import Final, Protocol
 from kafkalite.api.writing.unstored_sends import unstored_sends
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.handler import Handler
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import position_text
+from kafkalite.workers.supervisor_link import SupervisorLink
 from kafkalite.workers.work import POLL_SECONDS, Work
 
 PAUSE_SECONDS: Final = 0.05
@@ -44,7 +44,7 @@ class InMemberThread:
         self._group_lock = threading.Lock()
         """The member's thread holds this except while it is in the handler. Another thread may then use the group."""
         self._group_lock.acquire()
-        link.on_stop_message = self._start_checkpoint
+        link.on_stop_message = self._start_save
 
     def start(self, attempt: Attempt) -> None:
         # The sends of this process are numbered, so those after this number were made during the attempt.
@@ -60,14 +60,14 @@ class InMemberThread:
             # that includes the sends of threads without the handler's context, which have no `SendOwner`.
             self._work.sends.forget_failures_after(last_send)
 
-    def _start_checkpoint(self) -> None:
+    def _start_save(self) -> None:
         """Store the progress from another thread, because the worker may be killed before its handler returns."""
-        threading.Thread(target=self._checkpoint, name="kafkalite-worker-checkpoint", daemon=True).start()
+        threading.Thread(target=self._save_progress, name="kafkalite-worker-save", daemon=True).start()
 
-    def _checkpoint(self) -> None:
+    def _save_progress(self) -> None:
         with self._group_lock:
-            self._work.checkpoint()
-            self._link.header.running_at_checkpoint = 1
+            self._work.save_progress()
+            self._link.header.running_at_save = 1
 
     def paused(self, while_waiting: Callable[[], None]) -> AbstractContextManager[None]:
         return nullcontext()

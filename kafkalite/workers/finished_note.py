@@ -4,7 +4,7 @@ It is the last part of that offset's metadata, after any crash mark and retry no
 
     kafkalite finished: topic 5f0c...9e, partition 2, offset 10, steps 1x3,4;
 
-Each *step* is the distance to the next finished offset, and `1x3` is three steps of 1. So 11, 12, 13 and 17 are
+Each *delta* is the distance to the next finished offset, and `1x3` is three deltas of 1. So 11, 12, 13 and 17 are
 finished. A note counts only for the topic id, partition and offset that it names, because tools may copy metadata.
 
 It has a terminator, because librdkafka may return metadata with arbitrary bytes after it.
@@ -18,8 +18,8 @@ from typing import Final
 MAX_LENGTH: Final = 3000
 """With a mark and a retry note, this fits Kafka's default `offset.metadata.max.bytes` of 4096."""
 MAX_OFFSETS: Final = 100_000
-_RUN: Final = r"\d{1,19}(?:x\d{1,6})?"
-_RUNS: Final = re.compile(rf"({_RUN}(?:,{_RUN})*);")
+_ITEM: Final = r"\d{1,19}(?:x\d{1,6})?"
+_ITEMS: Final = re.compile(rf"({_ITEM}(?:,{_ITEM})*);")
 
 
 def encode(topic_id: bytes, partition: int, position: int, finished: Iterable[int]) -> str:
@@ -31,13 +31,13 @@ def encode(topic_id: bytes, partition: int, position: int, finished: Iterable[in
     if not offsets:
         return ""
 
-    steps = [offset - previous for previous, offset in pairwise([position, *offsets])]
-    runs = []
-    for step, equal_steps in groupby(steps):
-        count = len(list(equal_steps))
-        runs.append(str(step) if count == 1 else f"{step}x{count}")
+    deltas = [offset - previous for previous, offset in pairwise([position, *offsets])]
+    items = []
+    for delta, equal_deltas in groupby(deltas):
+        count = len(list(equal_deltas))
+        items.append(str(delta) if count == 1 else f"{delta}x{count}")
 
-    note = _heading(topic_id, partition, position) + ",".join(runs)
+    note = _heading(topic_id, partition, position) + ",".join(items)
     if len(note) >= MAX_LENGTH:
         note, _, _ = note[:MAX_LENGTH].rpartition(",")
     return note + ";"
@@ -46,18 +46,18 @@ def encode(topic_id: bytes, partition: int, position: int, finished: Iterable[in
 def decode(topic_id: bytes, partition: int, position: int, metadata: str) -> set[int]:
     """Return the finished offsets. There are none unless the metadata has a valid note for this position."""
     _, _, after_heading = metadata.partition(_heading(topic_id, partition, position))
-    match = _RUNS.match(after_heading)
+    match = _ITEMS.match(after_heading)
     if match is None:
         return set()
 
-    steps: list[int] = []
-    for run in match[1].split(","):
-        step, _, count_text = run.partition("x")
+    deltas: list[int] = []
+    for item in match[1].split(","):
+        delta, _, count_text = item.partition("x")
         count = int(count_text) if count_text else 1
-        if len(steps) + count > MAX_OFFSETS:
+        if len(deltas) + count > MAX_OFFSETS:
             return set()
-        steps += [int(step)] * count
-    return {position + distance for distance in accumulate(steps)}
+        deltas += [int(delta)] * count
+    return {position + distance for distance in accumulate(deltas)}
 
 
 def _heading(topic_id: bytes, partition: int, position: int) -> str:

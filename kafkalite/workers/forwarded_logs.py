@@ -15,8 +15,8 @@ from typing import Any, Final
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import has_handlers
 from kafkalite.system import lifecycle
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import ForwardedLog
+from kafkalite.workers.supervisor_link import SupervisorLink
 
 FAILURE_LOGGER: Final = "kafkalite.workers"
 """Its records are not forwarded, because `reporting` has the supervisor log them."""

@@ -51,10 +51,10 @@ from kafkalite.system.member_file import new_pool_id
 from kafkalite.workers import recall
 from kafkalite.workers.consumer_work import ConsumerWork
 from kafkalite.workers.in_flight import Call
-from kafkalite.workers.link import log_id_of
 from kafkalite.workers.messages import Handling, Job, RecordId
 from kafkalite.workers.process import WorkerProcess
 from kafkalite.workers.share_work import TOPIC_SECONDS, ShareWork, with_current_topics
+from kafkalite.workers.supervisor_link import log_id_of
 from kafkalite.workers.suspects import SUSPECT_CRASHES
 from kafkalite.workers.timeouts import Timeout
 
@@ -121,7 +121,7 @@ class PooledConsumerGroup:
         return True
 
     def inherited_suspects(self) -> set[RecordId]:
-        """Return the records that may have killed earlier pools. Here, the workers find them by their `marks`."""
+        """Return the records that may have killed earlier pools. Here, the workers find them by their `crash_marks`."""
         return set()
 
     def renew(self, member_ids: set[str]) -> None:

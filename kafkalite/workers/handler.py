@@ -22,9 +22,9 @@ from kafkalite.system import clock
 from kafkalite.workers import recall
 from kafkalite.workers.attempt import AnyOutcome, Attempt, Outcome
 from kafkalite.workers.failures import AttemptFailure
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job
 from kafkalite.workers.returned_work import discard_returned_work
+from kafkalite.workers.supervisor_link import SupervisorLink
 from kafkalite.workers.time_limits import Overdue, await_within, current_attempt, make_overdue
 
 TRANSACTION_MS: Final = 100

@@ -1,8 +1,8 @@
 """Order by key: the records of different keys run concurrently, and those of each key in order.
 
-The worker reads a *window* of each partition into memory. It starts at the committed offset, so a crash repeats at most
-one window. A record is *runnable* once the earlier records of its key are finished. The oldest runnable record starts
-first, so that a frequent key, which limits how fast the window moves, never waits for the others.
+The worker reads a *lookahead* of each partition into memory. It starts at the committed offset, so a crash repeats at most
+one lookahead. A record is *runnable* once the earlier records of its key are finished. The oldest runnable record starts
+first, so that a frequent key, which limits how fast the lookahead moves, never waits for the others.
 
     offset   10   11   12   13   14
     key       a    b    a    c    b        While 10 runs or waits for its retry, 12 waits. 11 and 13 run, and then 14.
@@ -13,7 +13,7 @@ output of the key's next record must not be stored before that. Other keys run m
 A commit cannot pass 10, so it lists the finished records after it in a `finished_note`. The partition's next owner
 skips those. That is why a stop or a rebalance has to wait only for the running calls.
 
-The member's own position is the end of the window. So its automatic commits must be off.
+The member's own position is the end of the lookahead. So its automatic commits must be off.
 
 `order.Order` documents the public methods of `KeyOrder`.
 """
@@ -33,38 +33,38 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
-from kafkalite.workers.order import Ends, PrepareTake, Taken, owns
+from kafkalite.workers.order import AttemptRecords, Ends, PrepareTake, owns
 
-WINDOW_RECORDS: Final = 500
+LOOKAHEAD_RECORDS: Final = 500
 MAX_BYTES: Final = 16 * MIB
-"""With this much in all windows, only an empty one gets another record. The last read may add a batch to it."""
+"""With this much in all lookaheads, only an empty one gets another record. The last read may add a batch to it."""
 RECORD_OVERHEAD_BYTES: Final = 1000
 """The approximate size of the objects that hold a record."""
 COMMIT_SECONDS: Final = 0.2
-COMMITS_PER_WINDOW: Final = 5
-"""A window that moves quickly is committed this often, because that makes room in it."""
+COMMITS_PER_LOOKAHEAD: Final = 5
+"""A lookahead that moves quickly is committed this often, because that makes room in it."""
 
 
 @dataclass(slots=True, eq=False)
 class _Entry:
-    """A record in a window."""
+    """A record in a lookahead."""
 
     sequence: int
     """Its number among all records that the worker has read."""
-    window: "_Window"
+    lookahead: "_Lookahead"
     offset: int
     size_bytes: int
-    taken: Taken | None
+    taken: AttemptRecords | None
     """None once the record is finished, which frees its memory."""
 
 
 @dataclass(slots=True, eq=False)
-class _Window:
+class _Lookahead:
     """The records of one partition, from the first unfinished one."""
 
     partition: Hashable
     topic_id: bytes
-    max_records: int = WINDOW_RECORDS
+    max_records: int = LOOKAHEAD_RECORDS
     entries: deque[_Entry] = field(default_factory=deque)
     entries_by_key: dict[bytes, deque[_Entry]] = field(default_factory=dict)
     """The unfinished records of each key, after any finished one that still keeps the key."""
@@ -82,8 +82,8 @@ class KeyOrder:
         self._member = member
         self._sends = sends
         self._prepare_take = prepare_take
-        """Returns the size that a partition's window may have, or 0 if the partition may no longer be ready."""
-        self._windows: dict[Hashable, _Window] = {}
+        """Returns the size that a partition's lookahead may have, or 0 if the partition may no longer be ready."""
+        self._lookaheads: dict[Hashable, _Lookahead] = {}
         self._sequences = itertools.count()
         self._size_bytes = 0
         """The size of all unfinished records."""
@@ -94,13 +94,13 @@ class KeyOrder:
         """A heap by sequence number."""
         self._delayed: list[tuple[int, int, _Entry]] = []
         """A heap by due time and sequence number."""
-        self._running: dict[Taken, _Entry] = {}
-        self._held_keys: deque[tuple[int, _Window, bytes]] = deque()
+        self._running: dict[AttemptRecords, _Entry] = {}
+        self._held_keys: deque[tuple[int, _Lookahead, bytes]] = deque()
         """The keys that finished records keep, oldest first, each with the number of the last send to wait for."""
 
     # Taking records
 
-    def take(self, ends: Ends) -> Taken | None:
+    def take(self, ends: Ends) -> AttemptRecords | None:
         self._free_stored_keys()
         while not self._runnable:
             if not self._read(ends):
@@ -116,7 +116,7 @@ class KeyOrder:
         return entry.taken
 
     def _read(self, ends: Ends) -> bool:
-        """Extend the window of the next partition that has records. Return False if there is none."""
+        """Extend the lookahead of the next partition that has records. Return False if there is none."""
         member = self._member()
         partition = member.ready(ends)
         if partition is None:
@@ -126,48 +126,48 @@ class KeyOrder:
         if not max_records:
             return False
 
-        window = self._window_of(partition)
-        window.max_records = max_records
-        room = self._room(window)
+        lookahead = self._lookahead_of(partition)
+        lookahead.max_records = max_records
+        room = self._room(lookahead)
         if room > 0:
             fetched = member.take_batch(partition, room, ends)
             if fetched is None:
                 return False
             member.confirm_up_to(partition, fetched.columns.offsets[-1] + 1, is_consumed=True)
-            self._extend(window, fetched)
+            self._extend(lookahead, fetched)
 
-        self._pause_if_full(window)
+        self._pause_if_full(lookahead)
         return True
 
-    def _window_of(self, partition: Hashable) -> _Window:
-        """Return a partition's window. It is a new one at first, and after the topic was deleted and created again."""
+    def _lookahead_of(self, partition: Hashable) -> _Lookahead:
+        """Return a partition's lookahead. It is a new one at first, and after the topic was deleted and created again."""
         topic, _ = self._member().owned[partition]
-        window = self._windows.get(partition)
-        if window is not None and window.topic_id == topic.topic_id:
-            return window
+        lookahead = self._lookaheads.get(partition)
+        if lookahead is not None and lookahead.topic_id == topic.topic_id:
+            return lookahead
 
-        if window is not None:
-            self._drop(window)
-        window = self._windows[partition] = _Window(partition, topic.topic_id)
-        return window
+        if lookahead is not None:
+            self._drop(lookahead)
+        lookahead = self._lookaheads[partition] = _Lookahead(partition, topic.topic_id)
+        return lookahead
 
-    def _room(self, window: _Window) -> int:
-        """Return how many records a window can take now."""
+    def _room(self, lookahead: _Lookahead) -> int:
+        """Return how many records a lookahead can take now."""
         if self._size_bytes < MAX_BYTES:
-            return window.room()
-        if window.entries:
+            return lookahead.room()
+        if lookahead.entries:
             return 0
         # The memory may be used up by records that wait for their retries. That must not stop other partitions.
-        return min(1, window.room())
+        return min(1, lookahead.room())
 
-    def _pause_if_full(self, window: _Window) -> None:
-        if self._room(window) > 0:
-            self._member().paused.discard(window.partition)
+    def _pause_if_full(self, lookahead: _Lookahead) -> None:
+        if self._room(lookahead) > 0:
+            self._member().paused.discard(lookahead.partition)
         else:
-            self._member().paused.add(window.partition)
+            self._member().paused.add(lookahead.partition)
 
-    def _extend(self, window: _Window, fetched: Fetched) -> None:
-        """Add records to a window. Each is runnable at once, unless an earlier record still has its key."""
+    def _extend(self, lookahead: _Lookahead, fetched: Fetched) -> None:
+        """Add records to a lookahead. Each is runnable at once, unless an earlier record still has its key."""
         source, number, columns, leader_epoch, is_log_append_time = fetched
         for offset, timestamp_ms, key, value, headers in zip(*columns, strict=True):
             # This is much faster than `fetched.part` and `size_bytes`.
@@ -175,15 +175,15 @@ class KeyOrder:
             record = Fetched(source, number, own_columns, leader_epoch, is_log_append_time)
             size_bytes = record_size(key, value, headers) + RECORD_OVERHEAD_BYTES
 
-            taken = Taken(window.partition, record, size_bytes)
-            entry = _Entry(next(self._sequences), window, offset, size_bytes, taken)
-            window.entries.append(entry)
+            taken = AttemptRecords(lookahead.partition, record, size_bytes)
+            entry = _Entry(next(self._sequences), lookahead, offset, size_bytes, taken)
+            lookahead.entries.append(entry)
             self._size_bytes += size_bytes
 
-            if key not in window.entries_by_key:
+            if key not in lookahead.entries_by_key:
                 self._make_runnable(entry)
             if key is not None:
-                window.entries_by_key.setdefault(key, deque()).append(entry)
+                lookahead.entries_by_key.setdefault(key, deque()).append(entry)
 
     def _make_runnable(self, entry: _Entry) -> None:
         heapq.heappush(self._runnable, (entry.sequence, entry))
@@ -193,16 +193,16 @@ class KeyOrder:
     def _free_stored_keys(self) -> None:
         """Let the next record of each held key run, if the sends before it are stored."""
         while self._held_keys:
-            last_send, window, key = self._held_keys[0]
+            last_send, lookahead, key = self._held_keys[0]
             if self._sends.holds_back(last_send):
                 return
 
             self._held_keys.popleft()
-            same_key = window.entries_by_key[key]
+            same_key = lookahead.entries_by_key[key]
             same_key.popleft()  # This is the finished record.
             if not same_key:
-                del window.entries_by_key[key]
-            elif self._is_live(window):
+                del lookahead.entries_by_key[key]
+            elif self._is_live(lookahead):
                 self._make_runnable(same_key[0])
 
     def _flush_held_keys(self) -> None:
@@ -214,35 +214,35 @@ class KeyOrder:
             self._free_stored_keys()
 
     def _is_waiting_for_sends(self) -> bool:
-        return any(len(window.entries_by_key[key]) > 1 for _, window, key in self._held_keys)
+        return any(len(lookahead.entries_by_key[key]) > 1 for _, lookahead, key in self._held_keys)
 
     # Outcomes
 
-    def is_current(self, taken: Taken) -> bool:
-        return self._is_live(self._running[taken].window)
+    def is_current(self, taken: AttemptRecords) -> bool:
+        return self._is_live(self._running[taken].lookahead)
 
-    def _is_live(self, window: _Window) -> bool:
-        """Return False if the window was dropped, its partition was lost, or its topic was replaced."""
-        is_kept = self._windows.get(window.partition) is window
-        return is_kept and owns(self._member(), window.partition, window.topic_id)
+    def _is_live(self, lookahead: _Lookahead) -> bool:
+        """Return False if the lookahead was dropped, its partition was lost, or its topic was replaced."""
+        is_kept = self._lookaheads.get(lookahead.partition) is lookahead
+        return is_kept and owns(self._member(), lookahead.partition, lookahead.topic_id)
 
-    def position_after(self, taken: Taken, count: int) -> int:
-        entries = self._running[taken].window.entries
+    def position_after(self, taken: AttemptRecords, count: int) -> int:
+        entries = self._running[taken].lookahead.entries
         for entry in entries:
             is_finished = entry.taken is None or (entry.taken is taken and count > 0)
             if not is_finished:
                 return entry.offset
         return entries[-1].offset + 1
 
-    def _end_attempt(self, taken: Taken) -> _Entry | None:
-        """Return the entry of a record that has run, or None if its window is obsolete."""
+    def _end_attempt(self, taken: AttemptRecords) -> _Entry | None:
+        """Return the entry of a record that has run, or None if its lookahead is obsolete."""
         entry = self._running.pop(taken)
-        if self._is_live(entry.window):
+        if self._is_live(entry.lookahead):
             return entry
-        self._drop(entry.window)
+        self._drop(entry.lookahead)
         return None
 
-    def finish(self, taken: Taken, count: int) -> None:
+    def finish(self, taken: AttemptRecords, count: int) -> None:
         entry = self._end_attempt(taken)
         if entry is None:
             return
@@ -250,26 +250,26 @@ class KeyOrder:
             self._make_runnable(entry)
             return
 
-        window = entry.window
+        lookahead = entry.lookahead
         key = taken.fetched.columns.keys[0]
         if key is not None:
-            self._held_keys.append((unstored_sends.last_number, window, key))
+            self._held_keys.append((unstored_sends.last_number, lookahead, key))
 
         entry.taken = None
-        self._advance(window)
+        self._advance(lookahead)
         self._free(entry.size_bytes)
 
-    def _advance(self, window: _Window) -> None:
-        """Move a window's position past its first records, as far as they are finished."""
-        if window.entries[0].taken is not None:
+    def _advance(self, lookahead: _Lookahead) -> None:
+        """Move a lookahead's position past its first records, as far as they are finished."""
+        if lookahead.entries[0].taken is not None:
             return
-        while window.entries and window.entries[0].taken is None:
-            window.entries.popleft()
-            window.uncommitted_count += 1
-        if not window.entries:
-            self._pause_if_full(window)  # An empty window gets a record even if the memory is used up.
+        while lookahead.entries and lookahead.entries[0].taken is None:
+            lookahead.entries.popleft()
+            lookahead.uncommitted_count += 1
+        if not lookahead.entries:
+            self._pause_if_full(lookahead)  # An empty lookahead gets a record even if the memory is used up.
 
-        if window.uncommitted_count * COMMITS_PER_WINDOW >= window.max_records:
+        if lookahead.uncommitted_count * COMMITS_PER_LOOKAHEAD >= lookahead.max_records:
             self._next_commit = Deadline(0)
         elif self._next_commit is None:
             self._next_commit = Deadline(COMMIT_SECONDS)
@@ -278,10 +278,10 @@ class KeyOrder:
         was_full = self._size_bytes >= MAX_BYTES
         self._size_bytes -= size_bytes
         if was_full and self._size_bytes < MAX_BYTES:
-            for window in filter(self._is_live, self._windows.values()):
-                self._pause_if_full(window)
+            for lookahead in filter(self._is_live, self._lookaheads.values()):
+                self._pause_if_full(lookahead)
 
-    def delay(self, taken: Taken, due_ms: int) -> None:
+    def delay(self, taken: AttemptRecords, due_ms: int) -> None:
         entry = self._end_attempt(taken)
         if entry is not None:
             heapq.heappush(self._delayed, (due_ms, entry.sequence, entry))
@@ -307,13 +307,13 @@ class KeyOrder:
 
     # Positions
 
-    def _unfinished_windows(self) -> list[_Window]:
-        return [window for window in self._windows.values() if window.entries and self._is_live(window)]
+    def _unfinished_lookaheads(self) -> list[_Lookahead]:
+        return [lookahead for lookahead in self._lookaheads.values() if lookahead.entries and self._is_live(lookahead)]
 
     def positions(self) -> Mapping[Any, int]:
         positions = dict(self._member().positions)
-        for window in self._unfinished_windows():
-            positions[window.partition] = window.entries[0].offset
+        for lookahead in self._unfinished_lookaheads():
+            positions[lookahead.partition] = lookahead.entries[0].offset
         return positions
 
     def needs_commit(self) -> bool:
@@ -321,52 +321,54 @@ class KeyOrder:
 
     def record_commit(self) -> None:
         self._next_commit = None
-        for window in list(self._windows.values()):
-            window.uncommitted_count = 0
-            if window.entries and self._is_live(window):
-                self._pause_if_full(window)
+        for lookahead in list(self._lookaheads.values()):
+            lookahead.uncommitted_count = 0
+            if lookahead.entries and self._is_live(lookahead):
+                self._pause_if_full(lookahead)
             else:
-                self._drop(window)
+                self._drop(lookahead)
 
     def finished_ahead(self, partition: Hashable) -> set[int]:
-        window = self._windows.get(partition)
-        if window is None or not self._is_live(window):
+        lookahead = self._lookaheads.get(partition)
+        if lookahead is None or not self._is_live(lookahead):
             return set()
-        return {entry.offset for entry in window.entries if entry.taken is None}
+        return {entry.offset for entry in lookahead.entries if entry.taken is None}
 
     def release(self, partitions: Collection[Hashable]) -> None:
-        for window in filter(None, map(self._windows.get, partitions)):
-            if window.entries and self._is_live(window):
-                self._member().confirm_up_to(window.partition, window.entries[0].offset, is_consumed=False)
-            self._drop(window)
+        for lookahead in filter(None, map(self._lookaheads.get, partitions)):
+            if lookahead.entries and self._is_live(lookahead):
+                self._member().confirm_up_to(lookahead.partition, lookahead.entries[0].offset, is_consumed=False)
+            self._drop(lookahead)
 
-    def _drop(self, window: _Window) -> None:
-        """Forget a window, unless that has happened. The outcomes of its running records will be ignored."""
-        if self._windows.get(window.partition) is not window:
+    def _drop(self, lookahead: _Lookahead) -> None:
+        """Forget a lookahead, unless that has happened. The outcomes of its running records will be ignored."""
+        if self._lookaheads.get(lookahead.partition) is not lookahead:
             return
-        del self._windows[window.partition]
-        self._member().paused.discard(window.partition)
-        if not window.entries:
+        del self._lookaheads[lookahead.partition]
+        self._member().paused.discard(lookahead.partition)
+        if not lookahead.entries:
             return
 
-        self._runnable = sorted(item for item in self._runnable if item[-1].window is not window)
-        self._delayed = sorted(item for item in self._delayed if item[-1].window is not window)
-        self._free(sum(entry.size_bytes for entry in window.entries if entry.taken is not None))
+        self._runnable = sorted(item for item in self._runnable if item[-1].lookahead is not lookahead)
+        self._delayed = sorted(item for item in self._delayed if item[-1].lookahead is not lookahead)
+        self._free(sum(entry.size_bytes for entry in lookahead.entries if entry.taken is not None))
 
     @contextmanager
     def showing_positions(self) -> Iterator[None]:
         member = self._member()
-        window_ends = {window: member.positions[window.partition] for window in self._unfinished_windows()}
-        # With `is_consumed`, only the position moves, and the member's reader stays at the end of the window.
-        for window in window_ends:
-            member.confirm_up_to(window.partition, window.entries[0].offset, is_consumed=True)
+        lookahead_ends = {
+            lookahead: member.positions[lookahead.partition] for lookahead in self._unfinished_lookaheads()
+        }
+        # With `is_consumed`, only the position moves, and the member's reader stays at the end of the lookahead.
+        for lookahead in lookahead_ends:
+            member.confirm_up_to(lookahead.partition, lookahead.entries[0].offset, is_consumed=True)
 
         try:
             yield
         finally:
-            for window, end in window_ends.items():
-                partition = window.partition
-                if member.positions.get(partition) == window.entries[0].offset and partition not in member.sought:
+            for lookahead, end in lookahead_ends.items():
+                partition = lookahead.partition
+                if member.positions.get(partition) == lookahead.entries[0].offset and partition not in member.sought:
                     member.confirm_up_to(partition, end, is_consumed=True)
                 else:
-                    self._drop(window)  # The callback has called `seek`.
+                    self._drop(lookahead)  # The callback has called `seek`.

@@ -27,7 +27,7 @@ class Header(ctypes.Structure):
         ("handled", ctypes.c_int64),  # records
         ("retried", ctypes.c_int64),
         ("letters", ctypes.c_int64),
-        ("running_at_checkpoint", ctypes.c_int64),  # attempts, when a stopping worker last stored its progress
+        ("running_at_save", ctypes.c_int64),  # attempts, when a stopping worker last stored its progress
         # `recall` describes the other fields.
         ("fetch_ms", ctypes.c_int64),
         ("recalls", ctypes.c_int64),

@@ -15,7 +15,7 @@ PrepareTake = Callable[[Hashable], int]
 """Precedes each read of a partition, and returns how many records to take. 0 means that it may no longer be ready."""
 
 
-class Taken:
+class AttemptRecords:
     """The serialized records of an attempt."""
 
     __slots__ = ("fetched", "offset", "partition", "size_bytes")
@@ -42,21 +42,21 @@ def owns(member: Member[Any], partition: Any, topic_id: bytes) -> bool:
 
 
 class Order(Protocol):
-    """Decides which records may run. Each `Taken` is given back with one call of `finish` or `delay`."""
+    """Decides which records may run. Each `AttemptRecords` is given back with one call of `finish` or `delay`."""
 
-    def take(self, ends: Ends) -> Taken | None:
+    def take(self, ends: Ends) -> AttemptRecords | None:
         """Return records that may run now, or None. Does not wait."""
 
-    def is_current(self, taken: Taken) -> bool:
+    def is_current(self, taken: AttemptRecords) -> bool:
         """Return whether the records are still the worker's. The partition may have been lost or moved."""
 
-    def position_after(self, taken: Taken, count: int) -> int:
+    def position_after(self, taken: AttemptRecords, count: int) -> int:
         """Return the partition's position if the first `count` of these records were finished."""
 
-    def finish(self, taken: Taken, count: int) -> None:
+    def finish(self, taken: AttemptRecords, count: int) -> None:
         """Finish the first `count` records. The others may run again at once."""
 
-    def delay(self, taken: Taken, due_ms: int) -> None:
+    def delay(self, taken: AttemptRecords, due_ms: int) -> None:
         """Have the records run again at a time, in ms since boot."""
 
     def resume_due(self, *, is_rebalanced: bool) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.backend.protocols import Member
 from kafkalite.system import clock
-from kafkalite.workers.order import Ends, PrepareTake, Taken
+from kafkalite.workers.order import AttemptRecords, Ends, PrepareTake
 
 REFETCH_MS: Final = 400
 """After a longer wait, a member on a connection discards the records that it has fetched: they may be deleted."""
@@ -33,14 +33,14 @@ class PartitionOrder:
         """Decides when a partition's batch is full, or has waited long enough."""
         self._is_filling = False
         """Whether the last `take` found only records that wait for their batch to fill."""
-        self._positions_at_take: dict[Taken, int] = {}
+        self._positions_at_take: dict[AttemptRecords, int] = {}
         """If a partition's position has changed since, as by `seek`, the outcome of these records is ignored."""
         self._due_ms: dict[Hashable, int] = {}
         """When to resume each partition that waits for a retry."""
         self._to_refetch: set[Hashable] = set()
         """The partitions that wait for longer than `REFETCH_MS`."""
 
-    def take(self, ends: Ends) -> Taken | None:
+    def take(self, ends: Ends) -> AttemptRecords | None:
         member = self._member()
         self._is_filling = False
         partition = member.ready(ends)
@@ -58,24 +58,24 @@ class PartitionOrder:
         if fetched is None:
             return None
 
-        taken = Taken(partition, fetched)
+        taken = AttemptRecords(partition, fetched)
         self._positions_at_take[taken] = member.positions[partition]
         member.paused.add(partition)
         # A local member postpones the revocation of a busy partition.
         member.busy.add(partition)
         return taken
 
-    def is_current(self, taken: Taken) -> bool:
+    def is_current(self, taken: AttemptRecords) -> bool:
         member = self._member()
         return taken.is_owned_by(member) and member.positions[taken.partition] == self._positions_at_take[taken]
 
-    def position_after(self, taken: Taken, count: int) -> int:
+    def position_after(self, taken: AttemptRecords, count: int) -> int:
         offsets = taken.fetched.columns.offsets
         if count < len(offsets):
             return offsets[count]
         return offsets[-1] + 1
 
-    def finish(self, taken: Taken, count: int) -> None:
+    def finish(self, taken: AttemptRecords, count: int) -> None:
         member = self._member()
         if self.is_current(taken):
             is_consumed = count == len(taken.fetched.columns.offsets)
@@ -85,7 +85,7 @@ class PartitionOrder:
         member.paused.discard(taken.partition)
         member.busy.discard(taken.partition)
 
-    def delay(self, taken: Taken, due_ms: int) -> None:
+    def delay(self, taken: AttemptRecords, due_ms: int) -> None:
         is_current = self.is_current(taken)
         self.finish(taken, 0)
         if not is_current:

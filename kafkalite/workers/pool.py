@@ -33,8 +33,8 @@ from kafkalite.workers.arguments import (
 from kafkalite.workers.control import Framework
 from kafkalite.workers.groups import AnyGroup, PooledConsumerGroup, PooledShareGroup
 from kafkalite.workers.lifetime import Lifetime
+from kafkalite.workers.lineage import PoolStatus
 from kafkalite.workers.messages import Handling
-from kafkalite.workers.slot import PoolStatus
 
 WATCH_SECONDS: Final = 0.5
 

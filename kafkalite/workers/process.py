@@ -31,7 +31,7 @@ class WorkerProcess:
 
     def __init__(self, number: int, job: Job) -> None:
         self.number = number
-        """The number of its slot."""
+        """The number of its lineage."""
         self.began = clock.monotonic()
         self.member_id = ""
         self.partitions: dict[int, TopicPartition] = {}

@@ -15,8 +15,8 @@ from kafkalite.errors import WorkerError
 from kafkalite.runtime.log import RepeatedLog, log, log_text, printable
 from kafkalite.workers.failures import AttemptFailure
 from kafkalite.workers.forwarded_logs import FAILURE_LOGGER, handlers_of
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Failed, Job, RecordPosition
+from kafkalite.workers.supervisor_link import SupervisorLink
 
 _log: Final = log(FAILURE_LOGGER)
 rarely: Final = RepeatedLog(_log.name)

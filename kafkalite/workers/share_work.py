@@ -31,9 +31,9 @@ from kafkalite.system.clock import Deadline
 from kafkalite.workers import recall
 from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.failures import NO_EXCEPTION, AttemptFailure
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job, Turn, TurnEnded, TurnRequest, position_text
 from kafkalite.workers.reporting import fail_pool, give_up, log_failure
+from kafkalite.workers.supervisor_link import SupervisorLink
 from kafkalite.workers.work import RunningAttempts, retry_or_discard
 
 HEAD_START: Final = Backoff(initial=0.03, jitter=0.9)
@@ -122,7 +122,7 @@ class ShareWork:
         if self.has_dead_letter:
             self._link.header.letters = self._group.archived_count
 
-    def checkpoint(self) -> None:
+    def save_progress(self) -> None:
         """Write the acknowledgements, and return the records that have not started."""
         with suppress(KafkaliteError):  # They stay pending.
             self._acquisitions.return_ready()
@@ -266,7 +266,7 @@ class ShareWork:
             if is_spare_delivery:
                 self._excuse(record)
             self._running.wait_for(always)
-            self.checkpoint()  # Otherwise its own crash would repeat them.
+            self.save_progress()  # Otherwise its own crash would repeat them.
         return True
 
     def _excuse(self, record: Record[Any, Any]) -> None:

@@ -14,7 +14,7 @@ unless `workers` old processes are still running.
 
 Everything happens in rounds of one thread, at least every `TICK_SECONDS` while the pool is busy.
 
-A *slot* is one of the pool's `workers`, which a series of processes fill. A *call* is a call of the handler that is in
+A *lineage* is one of the pool's `workers`, which a series of processes fill. A *call* is a call of the handler that is in
 flight, as the worker's shared memory shows it. It is *overdue* once it has exceeded its time limit. A *verdict* says
 which calls are at fault for a kill. A *log id* identifies a partition. The group `has_exclusive_partitions` if it is a
 consumer group, and not if it is a share group.
@@ -46,10 +46,10 @@ from kafkalite.workers.groups import CALL_SECONDS, PooledConsumerGroup, PooledSh
 from kafkalite.workers.history import PartitionHistory
 from kafkalite.workers.in_flight import Call
 from kafkalite.workers.lifetime import Lifetime
+from kafkalite.workers.lineage import Lineage, PoolStatus
 from kafkalite.workers.messages import EndsRequest, HistoryRequest, Job, RecordPosition, Request, Turn, TurnRequest
 from kafkalite.workers.process import WorkerProcess
 from kafkalite.workers.reporting import give_up, stand_in, warn_of_missing_sentry_integration
-from kafkalite.workers.slot import PoolStatus, Slot
 from kafkalite.workers.suspects import MAX_CRASHES, SUSPECT_CRASHES, Suspects, half_of
 from kafkalite.workers.timeouts import OverdueWorker, Timeout, Verdict, overdue_calls
 
@@ -106,7 +106,7 @@ class Supervisor:
             self._job = self._job._replace(ends=dict(self._laps.ends), compacted_topics=self._laps.compacted_topics)
         self._transactional_prefix = f"kafkalite-{disk.random_bytes(16).hex()}"
 
-        self._slots = [Slot(number) for number in range(1, workers + 1)]
+        self._lineages = [Lineage(number) for number in range(1, workers + 1)]
         self._overdue: dict[WorkerProcess, OverdueWorker] = {}
         self._verdicts: dict[WorkerProcess, Verdict] = {}
         """Those of the overdue workers that have been killed."""
@@ -146,7 +146,7 @@ class Supervisor:
         try:
             warn_of_missing_sentry_integration()
             with recording_signals(self._signals):
-                while self._processes() or not all(slot.has_ended for slot in self._slots):
+                while self._processes() or not all(lineage.has_ended for lineage in self._lineages):
                     self._round()
                     if self._lifetime.must_kill():
                         _log.warning("killing the workers that are still busy: their records will be delivered again")
@@ -166,13 +166,13 @@ class Supervisor:
 
     def status(self) -> PoolStatus:
         """Return the pool's current state."""
-        return PoolStatus(tuple(slot.status() for slot in self._slots), self._is_stopping)
+        return PoolStatus(tuple(lineage.status() for lineage in self._lineages), self._is_stopping)
 
     def _processes(self) -> list[WorkerProcess]:
-        return [process for slot in self._slots for process in slot.processes()]
+        return [process for lineage in self._lineages for process in lineage.processes()]
 
-    def _slot_of(self, process: WorkerProcess) -> Slot:
-        return self._slots[process.number - 1]
+    def _lineage_of(self, process: WorkerProcess) -> Lineage:
+        return self._lineages[process.number - 1]
 
     def _round(self) -> None:
         """Start the workers that are due, wait for an event, and check on all of them."""
@@ -184,8 +184,8 @@ class Supervisor:
             raise _interruption(self._signals[1])
 
         self._change_topics()
-        for slot in self._slots:
-            self._fill(slot)
+        for lineage in self._lineages:
+            self._fill(lineage)
         self._update_reaper()
 
         has_events = self._wait_for_events()
@@ -216,7 +216,7 @@ class Supervisor:
         seconds = TICK_SECONDS
         if self._requests:
             seconds = 0
-        elif self._is_idle and all(slot.current is not None for slot in self._slots):
+        elif self._is_idle and all(lineage.current is not None for lineage in self._lineages):
             seconds = max(TICK_SECONDS, min(IDLE_TICK_SECONDS, self._hooks.watch_seconds))
 
         awaited = waitables[: signals.MAX_WAITED]
@@ -237,36 +237,36 @@ class Supervisor:
         for process in self._processes():
             process.retire()
 
-    def _fill(self, slot: Slot) -> None:
-        """Start a process in a slot that has none, or only a retired one."""
-        if slot.has_ended or self._is_stopping:
+    def _fill(self, lineage: Lineage) -> None:
+        """Start a process in a lineage that has none, or only a retired one."""
+        if lineage.has_ended or self._is_stopping:
             return
-        if slot.current is not None and slot.current.is_retired and self._has_room_for_old():
-            slot.make_room()
-        if slot.current is None and slot.start_at <= clock.monotonic():
-            self._start(slot)
+        if lineage.current is not None and lineage.current.is_retired and self._has_room_for_old():
+            lineage.make_room()
+        if lineage.current is None and lineage.start_at <= clock.monotonic():
+            self._start(lineage)
 
     def _has_room_for_old(self) -> bool:
         if self._job.settings.get("group_instance_id") is not None:
             return False  # A static member and its replacement cannot be in the group together.
-        return sum(len(slot.old) for slot in self._slots) < len(self._slots)
+        return sum(len(lineage.old) for lineage in self._lineages) < len(self._lineages)
 
-    def _start(self, slot: Slot) -> None:
+    def _start(self, lineage: Lineage) -> None:
         try:
-            slot.current = WorkerProcess(slot.number, self._job_for(slot))
-            self._control.add_worker(slot.current)
+            lineage.current = WorkerProcess(lineage.number, self._job_for(lineage))
+            self._control.add_worker(lineage.current)
         except FileNotFoundError:
             self._fail("no worker can start, because the working directory was removed: restart the pool", None)
 
-    def _job_for(self, slot: Slot) -> Job:
+    def _job_for(self, lineage: Lineage) -> Job:
         """Return the job, with the ids that must differ between workers."""
         settings = dict(self._job.settings)
         for name in ("client_id", "group_instance_id"):
             if settings.get(name) is not None:
-                settings[name] = f"{settings[name]}-{slot.number}"
+                settings[name] = f"{settings[name]}-{lineage.number}"
 
         # A replacement must not fence an old process, which still commits its other attempts.
-        transactional_id = f"{self._transactional_prefix}-{slot.number}-{slot.generation}"
+        transactional_id = f"{self._transactional_prefix}-{lineage.number}-{lineage.replacements}"
         log_levels = forwarded_logs.levels_for_workers()
         return self._job._replace(settings=settings, transactional_id=transactional_id, log_levels=log_levels)
 
@@ -398,7 +398,7 @@ class Supervisor:
             case messages.Ready():
                 self._has_joined = True
                 process.is_ready = True
-                self._slot_of(process).record_ready()
+                self._lineage_of(process).record_ready()
                 _log.info("worker %d is running (process %d)", process.number, process.pid)
             case messages.Joined():
                 process.member_id = message.member_id
@@ -413,7 +413,7 @@ class Supervisor:
             case messages.MaxJobsReached():
                 process.has_reached_max_jobs = True
             case messages.Ended():
-                self._slot_of(process).has_ended = True
+                self._lineage_of(process).has_ended = True
                 self._has_reached_end = True
             case _:
                 self._handle_record_message(process, message)
@@ -472,7 +472,7 @@ class Supervisor:
     def _history(self, request: HistoryRequest) -> PartitionHistory:
         """Return the failures of a partition's records to its new owner, including crashes of earlier pools."""
         # After `MAX_CRASHES`, the earlier pool has run the record alone. In a pool with one seat, it always is.
-        has_one_seat = len(self._slots) * self._job.handling.concurrency == 1
+        has_one_seat = len(self._lineages) * self._job.handling.concurrency == 1
         was_alone = has_one_seat or request.earlier_crashes > MAX_CRASHES
         self._suspects.inherit((request.log_id, request.offset), request.earlier_crashes, was_alone=was_alone)
 
@@ -485,9 +485,9 @@ class Supervisor:
         if self._group.has_exclusive_partitions and self._group.backend.is_remote:
             # On a connection, a rebalance waits for the in-flight records. An interrupted record is often a long one,
             # which would keep a restarted worker without partitions.
-            other_slots = [slot for slot in self._slots if slot.number != process.number]
-            # A time in the future means that the slot's worker is not expected to have its partitions yet.
-            if any(slot.assigned_at > clock.monotonic() for slot in other_slots):
+            other_lineages = [lineage for lineage in self._lineages if lineage.number != process.number]
+            # A time in the future means that the lineage's worker is not expected to have its partitions yet.
+            if any(lineage.assigned_at > clock.monotonic() for lineage in other_lineages):
                 return self._suspects.defer()
 
         may_run_alone = self._has_room_for_old() or not self._replaces_reserved_workers()
@@ -522,25 +522,25 @@ class Supervisor:
         process.close()
         self._group.remove_dead([process])
 
-        slot = self._slot_of(process)
-        is_replaced = process is not slot.current
-        slot.remove(process)
+        lineage = self._lineage_of(process)
+        is_replaced = process is not lineage.current
+        lineage.remove(process)
         if self._is_stopping and not is_replaced:
-            slot.has_ended = True
+            lineage.has_ended = True
 
-        needs_no_successor = slot.has_ended or self._is_stopping
+        needs_no_successor = lineage.has_ended or self._is_stopping
         has_drained = process.is_retired and not process.calls()
         if process.has_reached_max_jobs and not needs_no_successor:
-            _log.info("worker %d has reached max_jobs=%d; replacing it", slot.number, self._job.handling.max_jobs)
+            _log.info("worker %d has reached max_jobs=%d; replacing it", lineage.number, self._job.handling.max_jobs)
         elif was_canceled:
-            _log.info("worker %d was killed, because one of its jobs was canceled", slot.number)
+            _log.info("worker %d was killed, because one of its jobs was canceled", lineage.number)
         elif needs_no_successor or has_drained:
-            _log.info("worker %d %s", slot.number, description)
+            _log.info("worker %d %s", lineage.number, description)
         elif is_replaced:
-            slot.restarts += 1
-            rarely.warning("worker %d %s; it has been replaced", slot.number, description)
+            lineage.restarts += 1
+            rarely.warning("worker %d %s; it has been replaced", lineage.number, description)
         else:
-            self._restart(slot, process, description)
+            self._restart(lineage, process, description)
 
     def _account_for_calls(self, process: WorkerProcess) -> str:
         """Count timeouts or a crash against the calls that a worker had at its exit. Return text for the log."""
@@ -607,18 +607,18 @@ class Supervisor:
             text += f", {self._job.attempt_text(call.attempt)}"
         _log.warning("worker %d: %s", process.number, log_text(f"{text}\n{timeout.stack}".rstrip()))
 
-    def _restart(self, slot: Slot, crashed: WorkerProcess, description: str) -> None:
-        """Schedule the successor of a crashed worker, or fail the pool if the slot's workers keep failing to start."""
-        slot.restarts += 1
+    def _restart(self, lineage: Lineage, crashed: WorkerProcess, description: str) -> None:
+        """Schedule the successor of a crashed worker, or fail the pool if the lineage's workers keep failing to start."""
+        lineage.restarts += 1
         outlasts_outages = self._has_joined and self._hooks.until is None
         if not crashed.is_ready and not outlasts_outages:
-            slot.failed_starts += 1
-        if slot.failed_starts < MAX_FAILED_STARTS:
-            seconds = slot.schedule_restart(crashed)
-            rarely.warning("worker %d %s; restarting it in %g s", slot.number, description, seconds)
+            lineage.failed_starts += 1
+        if lineage.failed_starts < MAX_FAILED_STARTS:
+            seconds = lineage.schedule_restart(crashed)
+            rarely.warning("worker %d %s; restarting it in %g s", lineage.number, description, seconds)
             return
 
-        text = f"worker {slot.number} {description} {MAX_FAILED_STARTS} times before it joined its group"
+        text = f"worker {lineage.number} {description} {MAX_FAILED_STARTS} times before it joined its group"
         text += ". See its output for the reason"
         if not self._is_importable:
             text += '. A script must call run() under `if __name__ == "__main__":`, because each worker imports it'
@@ -651,9 +651,9 @@ class Supervisor:
         if self._is_stopping:
             return
         self._is_stopping = True
-        for slot in self._slots:
-            if slot.current is None:
-                slot.has_ended = True
+        for lineage in self._lineages:
+            if lineage.current is None:
+                lineage.has_ended = True
         for process in self._processes():
             process.stop()
         # The whole pool may be killed next, as by `docker stop`.
@@ -682,7 +682,7 @@ class Supervisor:
             process.join()
             self._control.remove_worker(process)
             process.close()
-            self._slot_of(process).remove(process)
+            self._lineage_of(process).remove(process)
         if remaining:
             self._group.remove_dead(remaining)
 

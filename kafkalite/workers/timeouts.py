@@ -15,7 +15,7 @@ from kafkalite.workers.process import WorkerProcess
 GRACE_SECONDS: Final = 60.0
 RESPONSE_SECONDS: Final = 1.0
 """A worker that has not responded by then cannot run Python code: a handler holds the GIL."""
-CHECKPOINT_SECONDS: Final = 2.0
+SAVE_SECONDS: Final = 2.0
 """How long the kill waits for the worker to store the outcomes of its other attempts."""
 
 
@@ -41,7 +41,7 @@ class OverdueWorker:
     def __init__(self, process: WorkerProcess) -> None:
         self._process = process
         self._grace_period = Deadline(GRACE_SECONDS)
-        self._checkpoint_wait: Deadline | None = None
+        self._save_wait: Deadline | None = None
         self._requests: dict[int, Deadline] = {}
         """When each open request counts as unanswered, by the index of its seat."""
         self._hangs: dict[int, Hang] = {}
@@ -71,12 +71,12 @@ class OverdueWorker:
 
         # `is_due` has checked that each open request is past its deadline.
         is_unresponsive = bool(self._requests)
-        # If only the overdue calls were running at the worker's last checkpoint, that has stored all other outcomes.
-        if is_unresponsive or self._process.memory.header.running_at_checkpoint == len(overdue):
+        # If only the overdue calls were running at the worker's last save, that has stored all other outcomes.
+        if is_unresponsive or self._process.memory.header.running_at_save == len(overdue):
             return True
-        if self._checkpoint_wait is None:
-            self._checkpoint_wait = Deadline(CHECKPOINT_SECONDS)
-        return self._checkpoint_wait.passed()
+        if self._save_wait is None:
+            self._save_wait = Deadline(SAVE_SECONDS)
+        return self._save_wait.passed()
 
     def verdict(self, calls: list[Call], overdue: list[Call]) -> Verdict:
         """Decide which calls are at fault. One may be late only because another has the event loop or the GIL."""

@@ -9,9 +9,9 @@ from kafkalite.api.retries import EXPIRES, expires_within
 from kafkalite.api.writing.unstored_sends import SendBarrier
 from kafkalite.workers.attempt import Attempt
 from kafkalite.workers.failures import AttemptFailure
-from kafkalite.workers.link import SupervisorLink
 from kafkalite.workers.messages import Job
 from kafkalite.workers.reporting import log_failure
+from kafkalite.workers.supervisor_link import SupervisorLink
 
 POLL_SECONDS: Final = 0.02
 """How often a worker looks for new records and rebalances while attempts are running. An idle worker does not poll."""
@@ -48,7 +48,7 @@ class Work(Protocol):
     def take(self, free_seats: int, *, may_wait: bool) -> Attempt | None:
         """Return the next attempt. Returns None at the end, when stopping, or if there is none and it may not wait."""
 
-    def checkpoint(self) -> None:
+    def save_progress(self) -> None:
         """Store the progress so far, if that is possible, because the worker is stopping and may be killed."""
 
     def accept(self, attempt: Attempt) -> None:

@@ -45,11 +45,11 @@ from kafkalite.workers.dispatcher import Dispatcher
 from kafkalite.workers.executors import InEventLoop, InMemberThread, InThreads
 from kafkalite.workers.failures import failure_of
 from kafkalite.workers.handler import Handler
-from kafkalite.workers.link import Pipe, SupervisorLink
 from kafkalite.workers.memory import WorkerMemory
 from kafkalite.workers.messages import Imported, Job
 from kafkalite.workers.reporting import fail_pool
 from kafkalite.workers.stacks import StackDumps
+from kafkalite.workers.supervisor_link import Pipe, SupervisorLink
 
 EXIT_SECONDS: Final = 2.0
 """How long leftover threads and tasks may delay a worker's exit."""

@@ -34,7 +34,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.system import clock
 from kafkalite.workers import PoolStatus, groups
-from kafkalite.workers.marks import RANGE_RECORDS
+from kafkalite.workers.crash_marks import RANGE_RECORDS
 from kafkalite.workers.supervisor import Supervisor
 from tests.integration.contract.kit import both_handlers, everywhere, numbers, pid_of
 from tests.integration.workers import fatal_handlers as handlers

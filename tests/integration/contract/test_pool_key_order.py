@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.workers.key_order import WINDOW_RECORDS
+from kafkalite.workers.key_order import LOOKAHEAD_RECORDS
 from tests.integration.contract.kit import everywhere, numbers, running
 from tests.integration.workers import pipeline_handlers as handlers
 from tests.integration.workers.kit import _event_directory, letters
@@ -50,12 +50,12 @@ def resume(store: kafkalite.Store, group: Any, **options: Any) -> None:
 @with_kafka
 @pytest.mark.parametrize("handler", [handlers.act, handlers.act_async])
 def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_path: Path, handler: Any) -> None:
-    others = dict.fromkeys(numbers(WINDOW_RECORDS + 50))
+    others = dict.fromkeys(numbers(LOOKAHEAD_RECORDS + 50))
     group = group_of(store, {b"first": b"a", b"gate": b"a", b"third": b"a", b"bad": b"b", **others})
 
     with running(group, handler, retries=0, **BY_KEY):
-        # The window starts at "gate", and three of its records are not handled. "first" is before it.
-        until(lambda: len(values("handled")) >= WINDOW_RECORDS - 2 and bool(letters(store)))
+        # The lookahead starts at "gate", and three of its records are not handled. "first" is before it.
+        until(lambda: len(values("handled")) >= LOOKAHEAD_RECORDS - 2 and bool(letters(store)))
         began = values("began")
         offset = committed(store, group)
 
@@ -66,7 +66,7 @@ def test_a_record_holds_up_its_key_and_the_commits(store: kafkalite.Store, tmp_p
 
     assert offset == 1
     assert "third" not in began
-    assert len(began) == WINDOW_RECORDS
+    assert len(began) == LOOKAHEAD_RECORDS
     assert len(values("began")) == len(others) + 4
 
 
@@ -135,7 +135,7 @@ def test_finished_offsets_share_the_metadata_with_the_retry_note(store: kafkalit
 
 
 @everywhere
-def test_a_timeout_repeats_no_finished_record_of_the_window(store: kafkalite.Store) -> None:
+def test_a_timeout_repeats_no_finished_record_of_the_lookahead(store: kafkalite.Store) -> None:
     group = group_of(store, {b"hang": b"a", b"next": b"a", **dict.fromkeys(numbers(20))})
 
     group.run(handlers.act_with_limit, retries=1, backoff=0, until="end", **BY_KEY)

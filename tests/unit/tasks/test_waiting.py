@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite import aio
-from kafkalite.api.following import Follower, Scan
+from kafkalite.api.following import KeyFollower, Scan
 from kafkalite.errors import ClosedError, TaskFailedError
 from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Interest, Sleeper
@@ -96,7 +96,7 @@ def test_a_commit_does_not_wake_the_waiters_of_other_tasks(app: Tasks, monkeypat
     async def finish_last_task() -> None:
         waits = [asyncio.create_task(result.aget(60)) for result in results]
         await soon(lambda: sleepers() >= len(results) - 1)
-        count_calls(monkeypatch, calls, Follower, "take")
+        count_calls(monkeypatch, calls, KeyFollower, "take")
         count_calls(monkeypatch, calls, aio.Topic, "get")
 
         deliver(app, results[-1])

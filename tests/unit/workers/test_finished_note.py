@@ -6,8 +6,8 @@ import pytest
 
 from kafkalite.backend import retry_note
 from kafkalite.workers import finished_note
-from kafkalite.workers.key_order import WINDOW_RECORDS
-from kafkalite.workers.marks import Mark
+from kafkalite.workers.crash_marks import CrashMark
+from kafkalite.workers.key_order import LOOKAHEAD_RECORDS
 
 TOPIC_ID = bytes(range(16))
 NOTE = finished_note.encode(TOPIC_ID, 2, 10, {9, 11, 12, 13, 17})
@@ -17,9 +17,9 @@ def test_the_format_is_stable() -> None:
     assert NOTE == "kafkalite finished: topic 000102030405060708090a0b0c0d0e0f, partition 2, offset 10, steps 1x3,4;"
 
 
-@pytest.mark.parametrize("span", [WINDOW_RECORDS, 1000, 1_000_000])
+@pytest.mark.parametrize("span", [LOOKAHEAD_RECORDS, 1000, 1_000_000])
 def test_a_whole_window_fits_even_after_compaction(span: int) -> None:
-    offsets = set(random.Random(0).sample(range(10, 10 + span), WINDOW_RECORDS))
+    offsets = set(random.Random(0).sample(range(10, 10 + span), LOOKAHEAD_RECORDS))
 
     note = finished_note.encode(TOPIC_ID, 2, 10, offsets)
 
@@ -28,7 +28,7 @@ def test_a_whole_window_fits_even_after_compaction(span: int) -> None:
 
 def test_the_highest_offsets_are_left_out_to_fit_kafkas_limit() -> None:
     offsets = sorted(random.Random(0).sample(range(10**9), 5000))
-    mark = Mark(0, 3, 2**63, "p" * 36)
+    mark = CrashMark(0, 3, 2**63, "p" * 36)
 
     metadata = str(mark) + retry_note.encode(7, "\N{BUG}" * 999) + finished_note.encode(TOPIC_ID, 2, 0, offsets)
     stored = sorted(finished_note.decode(TOPIC_ID, 2, 0, metadata))
@@ -36,7 +36,7 @@ def test_the_highest_offsets_are_left_out_to_fit_kafkas_limit() -> None:
     assert len(metadata.encode()) < 4096
     assert stored
     assert stored == offsets[: len(stored)]
-    assert Mark.parse(0, metadata) == mark
+    assert CrashMark.parse(0, metadata) == mark
     assert retry_note.decode(metadata)[0] == 7
 
 

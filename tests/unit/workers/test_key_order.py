@@ -9,34 +9,34 @@ import kafkalite
 from kafkalite.system import clock
 from kafkalite.workers import key_order
 from kafkalite.workers.key_order import KeyOrder
-from kafkalite.workers.order import Taken
+from kafkalite.workers.order import AttemptRecords
 
-WINDOW = 12
+LOOKAHEAD = 12
 RECORDS = 120
 
 
-def take_all(order: KeyOrder) -> list[Taken]:
+def take_all(order: KeyOrder) -> list[AttemptRecords]:
     return list(iter(lambda: order.take(None), None))
 
 
 def runnable_offsets(keys: list[Any], unfinished: set[int], committed: int) -> set[int]:
-    """Return the records in the window that have no key, or are the first unfinished ones of their keys."""
-    in_window = [offset for offset in sorted(unfinished) if offset < committed + WINDOW]
-    first_by_key = {keys[offset]: offset for offset in reversed(in_window)}
-    return {offset for offset in in_window if keys[offset] is None or first_by_key[keys[offset]] == offset}
+    """Return the records in the lookahead that have no key, or are the first unfinished ones of their keys."""
+    in_lookahead = [offset for offset in sorted(unfinished) if offset < committed + LOOKAHEAD]
+    first_by_key = {keys[offset]: offset for offset in reversed(in_lookahead)}
+    return {offset for offset in in_lookahead if keys[offset] is None or first_by_key[keys[offset]] == offset}
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_exactly_the_first_record_of_each_key_in_the_window_runs(store: kafkalite.Store, seed: int) -> None:
+def test_exactly_the_first_record_of_each_key_in_the_lookahead_runs(store: kafkalite.Store, seed: int) -> None:
     chance = random.Random(seed)
     keys = chance.choices([b"a", b"a", b"b", b"c", b"", None], k=RECORDS)
     store.topic("jobs").append_many([b"v"] * RECORDS, keys=keys)
     unfinished = set(range(RECORDS))
     committed = 0
-    running: list[Taken] = []
+    running: list[AttemptRecords] = []
 
     with store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
+        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
         while unfinished:
             order.resume_due(is_rebalanced=False)
             running += take_all(order)
@@ -65,7 +65,7 @@ def test_a_partition_that_uses_up_the_memory_stops_no_other(
     jobs.append(bytes(20_000), partition=0)
 
     with store.consumer_group("g", jobs, enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
+        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
         (large,) = take_all(order)
         jobs.append(b"v", partition=0)
         jobs.append_many([b"v"] * 3, partition=1)
@@ -83,7 +83,7 @@ def test_different_keys_share_the_flush_before_their_next_records(store: kafkali
     stored_at_start = {}
 
     with store.producer() as producer, store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
+        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
         while taken := order.take(None):
             stored_at_start[taken.offset] = len(list(out.read()))
             producer.send(out, b"v")
@@ -92,11 +92,11 @@ def test_different_keys_share_the_flush_before_their_next_records(store: kafkali
     assert stored_at_start == {0: 0, 2: 0, 4: 0, 1: 3, 3: 3, 5: 3}
 
 
-def test_a_committed_seek_to_the_position_drops_the_window(store: kafkalite.Store) -> None:
+def test_a_committed_seek_to_the_position_drops_the_lookahead(store: kafkalite.Store) -> None:
     store.topic("jobs").append_many([b"v"] * 2)
 
     with store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: WINDOW, group._sends)
+        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
         first, second = take_all(order)
         order.finish(second, 1)
         with order.showing_positions():

@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import StoreLocationError
 from kafkalite.tasks import Tasks
-from kafkalite.workers.slot import PoolStatus
+from kafkalite.workers.lineage import PoolStatus
 from kafkalite.workers.supervisor import Supervisor
 
 

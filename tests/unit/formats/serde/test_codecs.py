@@ -190,7 +190,7 @@ def test_invalid_record_fails_alone_on_every_write_path(open_store, monkeypatch)
 
 @in_loop
 async def test_invalid_record_fails_alone_with_asyncio(monkeypatch):
-    monkeypatch.setattr("kafkalite.aio.producer.STREAM_RECORDS", 2)
+    monkeypatch.setattr("kafkalite.aio.producer.CHUNK_RECORDS", 2)
     async with aio.connect(":memory:") as store, store.producer(linger_ms=0) as producer:
         topic = await store.topic("t", value=m.Item)
         with pytest.raises(SerializationError, match=r"\$.name"):

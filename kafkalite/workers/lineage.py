@@ -61,14 +61,14 @@ class PoolStatus(NamedTuple):
         return sum(worker.restarts for worker in self.workers)
 
 
-class Slot:
+class Lineage:
     """A worker's current process, and its *old* ones: those that were replaced, and are finishing their records."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.current: WorkerProcess | None = None
         self.old: list[WorkerProcess] = []
-        self.generation = 0
+        self.replacements = 0
         """How many processes were replaced before they had exited."""
         self.has_ended = False
         """Whether no more processes are started."""
@@ -98,7 +98,7 @@ class Slot:
         assert self.current is not None
         self.old.append(self.current)
         self.current = None
-        self.generation += 1
+        self.replacements += 1
 
     def remove(self, process: WorkerProcess) -> None:
         """Forget a process that has exited, except for its counts."""

@@ -5,12 +5,12 @@ from unittest.mock import Mock
 import pytest
 
 from kafkalite.network.client.kafka.member import KafkaMember
-from kafkalite.workers.marks import Mark
+from kafkalite.workers.crash_marks import CrashMark
 
 
 @pytest.mark.parametrize("suffix", [b"", b"7f", b"a\xc3\xff"])
 def test_bytes_after_a_mark_are_ignored(suffix: bytes) -> None:
-    mark = Mark(offset=5, crashes=2, end=1005, pool_id="0abc")
+    mark = CrashMark(offset=5, crashes=2, end=1005, pool_id="0abc")
 
     class CommittedOffset:
         offset = mark.offset
@@ -21,4 +21,4 @@ def test_bytes_after_a_mark_are_ignored(suffix: bytes) -> None:
 
     member = Mock(_committed_offsets=Mock(return_value=[CommittedOffset()]))
 
-    assert Mark.parse(*KafkaMember.committed_metadata(member, ("jobs", 0))) == mark
+    assert CrashMark.parse(*KafkaMember.committed_metadata(member, ("jobs", 0))) == mark

@@ -1,11 +1,11 @@
-"""The *backlog* of an asyncio producer: the sends that were called, but could not join their batches at once.
+"""The *send queue* of an asyncio producer: the sends that were called, but could not join their batches at once.
 
 That happens if `buffer_memory` is full, the index is busy, the store is remote, the caller is another thread, or an
-earlier send is in the backlog. Each call then gets a *place*, which fixes its order, and holds back the groups of this
+earlier send is in the send queue. Each call then gets a *place*, which fixes its order, and holds back the groups of this
 process until its records are stored. The batches cannot do that alone, because they may be opened much later.
 
-A place has *parts*: calls of the blocking producer, with serialized records. A thread makes them, place by place, so it
-does not matter if the loop is blocked or has stopped. `send` has one part. `send_many` is a *stream*, which adds a part
+A place has *pieces*: calls of the blocking producer, with serialized records. A thread makes them, place by place, so it
+does not matter if the loop is blocked or has stopped. `send` has one piece. `send_many` is a *bulk send*, which adds a piece
 for each chunk of its iterables, whenever the previous one has joined its batches. Its place is *open* until then.
 """
 
@@ -35,7 +35,7 @@ from kafkalite.system.loop.threads import call_in_loop
 MAX_CHUNKS_IN_PLACE: Final = 100
 """A generator with more chunks may be endless. Later sends, direct writes and commits wait only for those taken."""
 MEMORY_POLL_SECONDS: Final = 0.1
-"""How often the backlog's thread checks for memory, even if nothing woke it."""
+"""How often the send queue's thread checks for memory, even if nothing woke it."""
 
 
 class ProducerFailure(SendFailure):
@@ -70,15 +70,15 @@ class Call:
         self._lock = lock
         self._callbacks: list[Callable[[], None]] = []
         self.is_done = False
-        self.stream: Stream | None = None
-        """The stream of a `send_many`, until it ends."""
+        self.bulk_send: BulkSend | None = None
+        """The bulk send of a `send_many`, until it ends."""
         self.unfinished_places = 0
         self.results: list[Any] = []
-        """The result of each stored part, in order."""
+        """The result of each stored piece, in order."""
         self.failure: ProducerFailure | None = None
         self.is_canceled = False
         self.is_refused = False
-        """Whether the blocking producer has refused a part."""
+        """Whether the blocking producer has refused a piece."""
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Run a function in the thread that completes the call, or at once if it is done."""
@@ -89,7 +89,7 @@ class Call:
                 self._callbacks.append(callback)
 
     def finish_place(self) -> None:
-        """Count a place that has its outcome. The caller holds the backlog's lock."""
+        """Count a place that has its outcome. The caller holds the send queue's lock."""
         self.unfinished_places -= 1
         if not self.unfinished_places:
             if self.failure is not None:
@@ -104,28 +104,28 @@ class Call:
         self.is_canceled = True
 
 
-class _Part(NamedTuple):
+class _Piece(NamedTuple):
     add: Callable[[], Delivery[Any]]
     deadline: Deadline
-    """When the part fails if there is still no memory for it."""
+    """When the piece fails if there is still no memory for it."""
 
 
 class Place:
-    """A call's position in the backlog. It implements `Send` and `FailedSend` of `api.writing.unstored_sends`."""
+    """A call's position in the send queue. It implements `Send` and `FailedSend` of `api.writing.unstored_sends`."""
 
-    def __init__(self, backlog: "Backlog", call: Call, key: Any, value: Any) -> None:
-        """`key` and `value` are those of `send`: serialized, unless that has failed. A stream has None."""
-        self._backlog = backlog
-        self.backend = backlog.producer._backend
+    def __init__(self, send_queue: "SendQueue", call: Call, key: Any, value: Any) -> None:
+        """`key` and `value` are those of `send`: serialized, unless that has failed. A bulk send has None."""
+        self._send_queue = send_queue
+        self.backend = send_queue.producer._backend
         self.call = call
         self.topic_name = call.topic_name
-        self.holds_back_groups = backlog.producer._waits_for_acks
+        self.holds_back_groups = send_queue.producer._waits_for_acks
         self.key = key
         self.value = value
-        self.is_stream = call.stream is not None
+        self.is_bulk_send = call.bulk_send is not None
         self.is_open = True
         self.is_queued = True
-        self.parts: list[_Part] = []
+        self.pieces: list[_Piece] = []
         self.pending_deliveries = 0
 
     @property
@@ -133,7 +133,7 @@ class Place:
         return self.backend.admin.cluster_id()
 
     def may_have_any(self, keys: set[bytes]) -> bool:
-        if self.is_stream:
+        if self.is_bulk_send:
             # Its keys are unknown until they are all in batches, which then answer for themselves.
             return self.is_queued
         return isinstance(self.key, bytes) and self.key in keys
@@ -149,7 +149,7 @@ class Place:
         """Do nothing: `wait` seals the batches, which may not exist yet."""
 
     def wait(self, deadline: Deadline) -> None:
-        self._backlog.advance(self, deadline)
+        self._send_queue.advance(self, deadline)
 
     def is_error_taken(self) -> bool:
         assert self.call.failure is not None
@@ -169,7 +169,7 @@ class Place:
         return Record(self.call.topic_name, -1, NO_OFFSET, -1, self.key, self.value, ())
 
 
-class Backlog:
+class SendQueue:
     """The places of one producer, in order, and its failures. Any thread may use it."""
 
     def __init__(self, producer: sync.Producer, commit_soon: Callable[[], None], can_add: Callable[[], bool]) -> None:
@@ -188,9 +188,9 @@ class Backlog:
         self._lock = threading.RLock()
         """Guards the places and their calls. Its holder never calls the blocking producer."""
         self._memory_freed = threading.Event()
-        self._thread = BackgroundThread("kafkalite-backlog")
+        self._thread = BackgroundThread("kafkalite-send-queue")
         self._is_adding = False
-        """Whether a thread is adding parts to batches, or is about to."""
+        """Whether a thread is adding pieces to batches, or is about to."""
 
     # Queuing
 
@@ -203,7 +203,7 @@ class Backlog:
         with self._lock:
             place = self.open_place(self.new_call(topic), key, value)
             try:
-                self._queue_part(place, add)
+                self._queue_piece(place, add)
             finally:
                 self.close_place(place)
         return place.call
@@ -224,31 +224,31 @@ class Backlog:
             unstored_sends.add(place)
         return place
 
-    def _queue_part(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
+    def _queue_piece(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
         """Call `add` once it is the place's turn, and there is memory."""
         with self._lock:
-            place.parts.append(_Part(add, Deadline(self.producer._max_block)))
+            place.pieces.append(_Piece(add, Deadline(self.producer._max_block)))
             self._start_adding()
 
     def _start_adding(self) -> None:
-        """Start the thread if the first place has a part. The caller holds `_lock`."""
-        if not self._is_adding and self.places and self.places[0].parts:
-            self._thread.after(0, self._add_parts)
+        """Start the thread if the first place has a piece. The caller holds `_lock`."""
+        if not self._is_adding and self.places and self.places[0].pieces:
+            self._thread.after(0, self._add_pieces)
             self._is_adding = True
 
     def add_chunk(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
-        """Add a part of a stream. If nothing has to wait, this saves the thread's turn."""
-        is_next = self.places[0] is place and not place.parts
+        """Add a piece of a bulk send. If nothing has to wait, this saves the thread's turn."""
+        is_next = self.places[0] is place and not place.pieces
         if is_next and self._can_add() and self.producer._has_memory():
             self._add_to_batches(place, add)
         else:
-            self._queue_part(place, add)
+            self._queue_piece(place, add)
 
     def close_place(self, place: Place) -> None:
-        """Let the later sends follow the parts that a place has."""
+        """Let the later sends follow the pieces that a place has."""
         with self._lock:
             place.is_open = False
-            if place.parts:
+            if place.pieces:
                 return
 
             self._dequeue(place)
@@ -259,35 +259,35 @@ class Backlog:
         place.is_queued = False
         self._finish_if_complete(place)
 
-    # Adding parts to batches
+    # Adding pieces to batches
 
-    def _add_parts(self) -> None:
-        """Add parts until the first place has none. Runs in the backlog's thread."""
+    def _add_pieces(self) -> None:
+        """Add pieces until the first place has none. Runs in the send queue's thread."""
         while place := self._next_place():
-            self._add_to_batches(place, partial(self._add_with_memory, place.parts[0]))
+            self._add_to_batches(place, partial(self._add_with_memory, place.pieces[0]))
 
             with self._lock:
-                # The part is removed only now, so that nothing overtakes it.
-                del place.parts[0]
-                if not place.parts and not place.is_open:
+                # The piece is removed only now, so that nothing overtakes it.
+                del place.pieces[0]
+                if not place.pieces and not place.is_open:
                     self._dequeue(place)
-                stream = place.call.stream
-                if stream is not None:
-                    stream.continue_soon()
+                bulk_send = place.call.bulk_send
+                if bulk_send is not None:
+                    bulk_send.continue_soon()
 
     def _next_place(self) -> Place | None:
         with self._lock:
-            if self.places and self.places[0].parts:
+            if self.places and self.places[0].pieces:
                 return self.places[0]
             self._is_adding = False
             return None
 
-    def _add_with_memory(self, part: _Part) -> Delivery[Any]:
+    def _add_with_memory(self, piece: _Piece) -> Delivery[Any]:
         while True:
             if not self.producer._has_memory():
-                self._wait_for_memory(part.deadline)
+                self._wait_for_memory(piece.deadline)
             try:
-                return part.add()
+                return piece.add()
             except sync.BufferFull:
                 continue  # The loop has added a record at the moment when another thread queued this one.
 
@@ -306,7 +306,7 @@ class Backlog:
             self._memory_freed.clear()
 
     def on_commit(self) -> None:
-        """Wake the backlog's thread if a commit has freed the memory that it waits for."""
+        """Wake the send queue's thread if a commit has freed the memory that it waits for."""
         if self.places and self.producer._has_memory():
             self._memory_freed.set()
 
@@ -331,14 +331,14 @@ class Backlog:
     # Outcomes
 
     def _on_delivered(self, place: Place, index: int, delivery: Delivery[Any]) -> None:
-        """Keep only the result of a stored part, so that the memory of its records is freed."""
+        """Keep only the result of a stored piece, so that the memory of its records is freed."""
         pending = delivery._pending
         with self._lock:
             if pending.error is None:
                 place.call.results[index] = pending.outcome_of(delivery._token)
             else:
                 self._failure_of(place.call, pending.error).deliveries.append(delivery)
-                if not place.is_stream:
+                if not place.is_bulk_send:
                     # The place holds back the groups, which would otherwise report the record twice.
                     pending.take_error(delivery._token)
             place.pending_deliveries -= 1
@@ -409,11 +409,11 @@ class Backlog:
             if not place.is_queued:
                 return
             first_place = self.places[0]
-            stream = first_place.call.stream
-            needs_chunk = not first_place.parts
+            bulk_send = first_place.call.bulk_send
+            needs_chunk = not first_place.pieces
 
-        if stream is not None and needs_chunk and stream.depends_on_this_thread():
-            stream.continue_here()
+        if bulk_send is not None and needs_chunk and bulk_send.depends_on_this_thread():
+            bulk_send.continue_here()
         elif needs_chunk:
             clock.sleep(POLL_SECONDS)
         else:
@@ -437,13 +437,15 @@ class Backlog:
                     )
 
 
-class Stream:
-    """Feeds the chunks of one `send_many` to the backlog. The loop runs its iterables, which may need that thread."""
+class BulkSend:
+    """Feeds the chunks of one `send_many` to the send queue. The loop runs its iterables, which may need that thread."""
 
-    def __init__(self, backlog: Backlog, call: Call, reader: ChunkReader, send: Callable[..., Delivery[Any]]) -> None:
+    def __init__(
+        self, send_queue: SendQueue, call: Call, reader: ChunkReader, send: Callable[..., Delivery[Any]]
+    ) -> None:
         """`send` takes the columns of a chunk as keyword arguments."""
         self.loop: asyncio.AbstractEventLoop | None = None
-        self._backlog = backlog
+        self._send_queue = send_queue
         self._call = call
         self._reader = reader
         self._send = send
@@ -459,8 +461,8 @@ class Stream:
         """Take a place and the first chunk, and leave the other chunks to a loop."""
         self.loop = loop
         with self._lock:
-            self._call.stream = self
-            self._place = self._backlog.open_place(self._call)
+            self._call.bulk_send = self
+            self._place = self._send_queue.open_place(self._call)
         self._continue()
 
     def continue_soon(self) -> None:
@@ -469,7 +471,7 @@ class Stream:
             call_in_loop(self.loop, self._continue)
 
     def depends_on_this_thread(self) -> bool:
-        """Return whether the stream would stand still while the calling thread waits."""
+        """Return whether the bulk send would stand still while the calling thread waits."""
         if self._taking_thread is not None:
             return self._taking_thread == threading.get_ident()
         return self.loop is None or not self.loop.is_running() or self.loop is asyncio._get_running_loop()
@@ -484,14 +486,14 @@ class Stream:
         self._move_to_new_place()
 
     def _move_to_new_place(self) -> None:
-        """Let whatever waits for this stream follow the records that it has taken so far."""
+        """Let whatever waits for this bulk send follow the records that it has taken so far."""
         earlier_place = self._place
-        self._place = self._backlog.open_place(self._call)
-        self._backlog.close_place(earlier_place)
+        self._place = self._send_queue.open_place(self._call)
+        self._send_queue.close_place(earlier_place)
 
     def _continue(self) -> None:
         with self._lock:
-            if self._call.stream is None or self._place.parts:
+            if self._call.bulk_send is None or self._place.pieces:
                 return
 
             has_more = False
@@ -504,17 +506,17 @@ class Stream:
                     self._reading_context.run(self._take_chunk)
                     has_more = not self._reader.is_exhausted
             except BaseException as error:
-                self._backlog.refuse(self._place, error)
+                self._send_queue.refuse(self._place, error)
                 if not isinstance(error, Exception):
                     raise
                 interrupts.reraise()
             finally:
                 self._taking_thread = None
                 if not has_more:
-                    self._call.stream = None
-                    self._backlog.close_place(self._place)
+                    self._call.bulk_send = None
+                    self._send_queue.close_place(self._place)
 
-        if has_more and not self._place.parts:
+        if has_more and not self._place.pieces:
             self.continue_soon()
 
     def _may_continue(self) -> bool:
@@ -532,4 +534,4 @@ class Stream:
 
     def _send_chunk(self) -> None:
         chunk = self._reader.pop_chunk()
-        self._backlog.add_chunk(self._place, partial(self._sending_context.copy().run, self._send, **chunk))
+        self._send_queue.add_chunk(self._place, partial(self._sending_context.copy().run, self._send, **chunk))

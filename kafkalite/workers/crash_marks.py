@@ -1,6 +1,6 @@
 """Crash marks: how a consumer group finds a record that kills the whole pool, when no supervisor is left to count that.
 
-Before a worker starts its first record of a partition, it commits that record's offset with a `Mark` as the metadata.
+Before a worker starts its first record of a partition, it commits that record's offset with a `CrashMark` as the metadata.
 Any later commit removes the mark. So if another pool finds one, its writer has died without making progress, and the
 cause is one of the next records, the mark's *range*. That pool *searches* the range: it runs its records one at a time,
 and marks each, so that the next crash counts against the right one.
@@ -18,7 +18,7 @@ _FORMAT: Final = re.compile(r"kafkalite worker: start (\d+), window ends at (\d+
 """It has a terminator, because librdkafka may return metadata with arbitrary bytes after it."""
 
 
-class Mark(NamedTuple):
+class CrashMark(NamedTuple):
     """The metadata of an offset."""
 
     offset: int = -1
@@ -36,7 +36,7 @@ class Mark(NamedTuple):
         return self.offset <= offset < self.end
 
     @classmethod
-    def parse(cls, offset: int, metadata: str) -> "Mark":
+    def parse(cls, offset: int, metadata: str) -> "CrashMark":
         """Return the mark of a committed offset, or else an empty one."""
         match = _FORMAT.match(metadata)
         if match is None:
@@ -45,10 +45,10 @@ class Mark(NamedTuple):
         return cls(offset, int(crashes), int(end), pool_id)
 
 
-NO_MARK: Final = Mark()
+NO_MARK: Final = CrashMark()
 
 
-class Marks:
+class CrashMarks:
     """The marks of one worker, by partition."""
 
     def __init__(self, pool_id: str, commit: Callable[[Hashable, int, str], object], *, commits_rarely: bool) -> None:
@@ -56,16 +56,16 @@ class Marks:
         self._pool_id = pool_id
         self._commit = commit
         self._commits_rarely = commits_rarely
-        self._searched: dict[Hashable, Mark] = {}
+        self._searched: dict[Hashable, CrashMark] = {}
         """The marks of other pools."""
-        self._written: dict[Hashable, Mark] = {}
+        self._written: dict[Hashable, CrashMark] = {}
         """The last marks of this worker."""
-        self._pending: dict[Hashable, Mark] = {}
+        self._pending: dict[Hashable, CrashMark] = {}
         """The marks, of any pool, whose records have had no outcome since."""
         self._notes: dict[Hashable, tuple[int, str]] = {}
         """The last notes of this worker, each with the offset of its record."""
 
-    def load(self, partition: Hashable, mark: Mark) -> None:
+    def load(self, partition: Hashable, mark: CrashMark) -> None:
         """Take the mark that a partition has when the worker begins it."""
         self._written.pop(partition, None)
         self._notes.pop(partition, None)
@@ -79,7 +79,7 @@ class Marks:
         for marks in (self._searched, self._written, self._pending, self._notes):
             marks.pop(partition, None)
 
-    def is_own(self, mark: Mark) -> bool:
+    def is_own(self, mark: CrashMark) -> bool:
         """Return whether a worker of this pool has written a mark."""
         return mark.pool_id == self._pool_id
 
@@ -99,7 +99,7 @@ class Marks:
         if self.is_searching(partition, offset):
             end = self._searched[partition].end
 
-        mark = Mark(offset, crashes + 1, end, self._pool_id)
+        mark = CrashMark(offset, crashes + 1, end, self._pool_id)
         self._written[partition] = self._pending[partition] = mark
         self._commit(partition, offset, str(mark))
 
