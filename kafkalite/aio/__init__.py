@@ -13,6 +13,44 @@ Locks and flushes run in a small thread pool, and concurrent appends share a com
 local store uses no thread. Canceling a task does not withdraw records that it has appended or sent, does not skip any
 record that it was reading, and aborts its open transaction. Records and serdes are imported from `kafkalite`, and
 errors from `kafkalite.errors`.
+
+Modules:
+
+    connecting      opens a store
+    store           `Store`
+    context         the state that a store shares with its objects
+    forwarding      turns a blocking method into a coroutine method
+    admin           the administrative calls
+    topic           `Topic`
+    iteration       the iterators of `read` and `batches`
+    query_result    the result of an SQL query
+
+    producer        `Producer`
+    send_queue      the sends that wait to join their batches
+    serializing     serializes their records when they are called
+    task_sends      what a send returns, and how its error reaches the program
+
+    call_queue      runs the calls of a member or a transaction in order
+    transaction     `Transaction`
+    consumer_group  `ConsumerGroup`
+    share_group     `ShareGroup`
+    framework       the internal interface to transactions
+
+Terms:
+
+    *send queue*          A producer's sends that were called, but could not join their batches at once.
+    *place*               A call's item in the send queue, which fixes the order of its records.
+    *bulk send*           A `send_many` that passes its records to the send queue, one chunk at a time.
+    *raw handle*          A handle of a topic that takes raw keys and values, but has the formats of the program's
+                          handle.
+    *received*            Of a send's error: `await` has raised it, unless that has ended a task whose exception nothing
+                          has retrieved.
+    *exclusive call*      A member's call that joins, leaves or takes records.
+    *shared transaction*  A transaction of a local store without a producer or a group, which can be written together
+                          with those of other tasks.
+
+Enclose, unstored send, taken, record token and key follower are terms of `api`. Raw, format, run and seal are from
+`formats`, log and confirm from `backend`, chunk from `storage`, and lookup from `local`.
 """
 
 from typing import TYPE_CHECKING

@@ -6,8 +6,8 @@ completion even if its task is canceled; another call then puts back the records
 
 A rebalance callback runs in the loop, in the middle of a call whose thread holds the member. The callback may await
 `commit()`, or wait for another task that does. So that thread runs the queued calls while it waits, as if a blocking
-callback had made them. Only *exclusive* calls, which join, leave or take records, wait for the interrupted call to
-finish, unless the callback itself began them.
+callback had made them. Only exclusive calls wait for the interrupted call to finish, unless the callback itself began
+them.
 """
 
 import asyncio
@@ -80,7 +80,7 @@ class _QueuedCall:
 class CallQueue:
     """The blocking calls of one group member or transaction, which error messages refer to as `name`.
 
-    The *runner* is the thread that makes the calls. It is borrowed from `pool` until the queue is empty.
+    The runner is the thread that makes the calls. It is borrowed from `pool` until the queue is empty.
     """
 
     def __init__(self, context: Context, name: str, pool: str = COMMITS) -> None:

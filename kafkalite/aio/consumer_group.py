@@ -1,9 +1,9 @@
 """ConsumerGroup: a consumer group member for asyncio.
 
-It wraps the blocking member and follows the same rule: requesting more records *confirms* the previous ones, whose
+It wraps the blocking member and follows the same rule: requesting more records confirms the previous ones, whose
 offsets may then be committed. Calls that take a lock (joining, committing, rebalancing, fetching) run in a thread,
-ordered by the member's `CallQueue`. The event loop delivers the records of each *run*, which is a batch, or consecutive
-small batches that were decoded together. Cancellation confirms nothing and skips no record.
+ordered by the member's `CallQueue`. The event loop delivers the records of each run. Cancellation confirms nothing and
+skips no record.
 
 The blocking member's `_sends` keeps it from committing past a failed send of this process, until the program has
 received the error and continued. A canceled task or an exception may be a shutdown that this very error has caused,
@@ -395,7 +395,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
     """A member's records. After an error, the next `anext` continues after the failed record.
 
-    The iterator passes itself to the blocking member as the *requester*, so that it does not confirm a record that
+    The iterator passes itself to the blocking member as the requester, so that it does not confirm a record that
     another iterator has delivered.
     """
 

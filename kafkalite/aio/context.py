@@ -1,8 +1,8 @@
 """The state shared by all objects of an asynchronous store: the backend, the threads, and the event loop's watcher.
 
-A *lookup* reads the catalog of topics or the index, and takes no other lock. On a local store, it takes microseconds
-and runs in the event loop, where a `LogWatcher` also waits for new records. On a `kafka://` connection, any lookup may
-wait for the network, so both lookups and waiting happen in threads.
+A lookup takes none of the store's locks, and neither does reading the catalog. On a local store, each takes
+microseconds and runs in the event loop, where a `LogWatcher` also waits for new records. On a `kafka://` connection,
+any lookup may wait for the network, so both lookups and waiting happen in threads.
 """
 
 import asyncio

@@ -8,8 +8,8 @@ runs in a thread.
 Where a blocking reader would sleep, these readers raise `NothingYet`. Its `interest` names the partitions' logs to wait
 for, and its function `ready` returns whether to read again.
 
-A *follower* is a reader that waits for the new records of one key. The followers of a topic share one scan of it
-(`api.following`). Each sleeps until that scan meets its key, and has no thread meanwhile, even on a connection.
+The key followers of a topic share one scan of it (`api.following`). Each sleeps until that scan meets its key, and has
+no thread meanwhile, even on a connection.
 """
 
 import asyncio
@@ -107,7 +107,7 @@ class _Feed(Generic[S]):
     def _follower(self) -> KeyFollower | None:
         """Return the follower of a key, if the next records come from one."""
         reader: object = self._source
-        # A `SplittingReader` splits a batch at a record that cannot be deserialized. It returns the remaining `_fragments`
+        # A `SplittingReader` splits a batch at a record that cannot be deserialized. It returns the other `_fragments`
         # before it uses the reader that it wraps again.
         if isinstance(reader, SplittingReader) and not reader._fragments:
             reader = reader._reader

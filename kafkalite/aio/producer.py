@@ -1,11 +1,11 @@
 """Producer: records sent in one event loop iteration share a commit, as do records sent during a commit.
 
 It wraps the blocking producer, which handles batching, partitioning and retries. `send` never commits: it only adds its
-record to an open batch. At the end of the iteration, a thread *seals* the open batches, so that they accept no more
-records, and commits until none remain. With `linger_ms`, the thread starts after that delay, or when a batch is full.
+record to an open batch. At the end of the iteration, a thread seals the open batches, and commits until none remain.
+With `linger_ms`, the thread starts after that delay, or when a batch is full.
 
 A send takes effect when it is called, and awaiting it only waits for the outcome. On a local store, its record usually
-joins a batch at once. If that would block the loop or overtake another record, it waits in `aio.send_queue` instead.
+joins a batch at once. If that would block the loop or pass another record, it waits in `aio.send_queue` instead.
 
 The blocking producer returns a `Delivery` for each send. Its `_pending` is the batch, or for `send_many` all batches,
 and its `_token` identifies a single record there.

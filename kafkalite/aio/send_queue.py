@@ -1,12 +1,12 @@
-"""The *send queue* of an asyncio producer: the sends that were called, but could not join their batches at once.
+"""The send queue of an asyncio producer.
 
-That happens if `buffer_memory` is full, the index is busy, the store is remote, the caller is another thread, or an
-earlier send is in the send queue. Each call then gets a *place*, which fixes its order, and holds back the groups of this
-process until its records are stored. The batches cannot do that alone, because they may be opened much later.
+A send waits here if `buffer_memory` is full, the index is busy, the store is remote, the caller is another thread, or
+an earlier send is in the send queue. Each call then gets a place, which holds back the groups of this process until its
+records are stored. The batches cannot do that alone, because they may be opened much later.
 
-A place has *pieces*: calls of the blocking producer, with serialized records. A thread makes them, place by place, so it
-does not matter if the loop is blocked or has stopped. `send` has one piece. `send_many` is a *bulk send*, which adds a piece
-for each chunk of its iterables, whenever the previous one has joined its batches. Its place is *open* until then.
+A place has *pieces*: calls of the blocking producer, with serialized records. A thread makes them, place by place, so
+it does not matter if the loop is blocked or has stopped. `send` has one piece. `send_many` adds a piece for each chunk
+of its iterables, whenever the previous one has joined its batches. Its place is open until then.
 """
 
 import asyncio
@@ -438,7 +438,7 @@ class SendQueue:
 
 
 class BulkSend:
-    """Feeds the chunks of one `send_many` to the send queue. The loop runs its iterables, which may need that thread."""
+    """Feeds the chunks of a `send_many` to the send queue. The loop runs its iterables, which may need that thread."""
 
     def __init__(
         self, send_queue: SendQueue, call: Call, reader: ChunkReader, send: Callable[..., Delivery[Any]]

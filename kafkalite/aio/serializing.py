@@ -1,7 +1,6 @@
 """Serializes records when their send is called, although a thread adds them to their batches later.
 
-By then, the program may have changed or reused its objects. The thread sends the bytes through a *raw handle* of the
-topic, which takes them as they are, but has the formats of the program's handle.
+By then, the program may have changed or reused its objects. The thread sends the bytes through a raw handle.
 """
 
 import sys
@@ -68,7 +67,7 @@ def serialize_records(topic: Topic[Any, Any] | str, arguments: dict[str, Any]) -
 def chunk_reader(
     topic: Topic[Any, Any] | str, columns: Sequence[Any], max_records: int, max_bytes: int
 ) -> "ChunkReader":
-    """Return a reader that collects the records of `send_many` in serialized *chunks* of about this size."""
+    """Return a reader that collects the records of `send_many` in serialized chunks of about this size."""
     if bulk.has_lazy_column(columns) or not isinstance(columns[0], Sized):
         return LazyReader(topic, columns, max_records, max_bytes)
     return ListReader(topic, columns, max_records, max_bytes)

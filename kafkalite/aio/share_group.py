@@ -1,9 +1,9 @@
 """ShareGroup for asyncio: a member of a job queue (KIP-932).
 
-The blocking member does the work. It *acquires* records, which locks them for this member. The event loop delivers
-these records and queues their acknowledgements. Acquiring records, writing acknowledgements and leaving run in a
-thread, ordered by the member's `CallQueue`. If `anext` or `poll` is canceled, the records acquired for it return to the
-group immediately, and do not count as delivered.
+The blocking member does the work, and acquires the records. The event loop delivers these records and queues their
+acknowledgements. Acquiring records, writing acknowledgements and leaving run in a thread, ordered by the member's
+`CallQueue`. If `anext` or `poll` is canceled, the records acquired for it return to the group immediately, and do not
+count as delivered.
 
 The blocking member's `sends` keeps it from acknowledging records after a failed send of this process, until the program
 has received the error and continued. A canceled task or an exception may be a shutdown that this very error has caused,

@@ -4,8 +4,8 @@ A send takes effect when it is called, so its method is no `async def`. It still
 `create_task` and `run_coroutine_threadsafe` accept nothing else. Unlike a native one, that need not be awaited.
 It is no future: `asyncio.wait` would refuse what `ensure_future` returns for an object that is both.
 
-An error is *received* once `await` has raised it, unless it has ended a task whose exception nothing has retrieved. It
-is *taken* a moment later, which lets the groups of this process continue (`api.writing.unstored_sends`).
+An error is taken a moment after it is received, which lets the groups of this process continue
+(`api.writing.unstored_sends`).
 """
 
 import asyncio

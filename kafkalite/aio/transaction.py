@@ -3,11 +3,11 @@
 It wraps the blocking transaction. Beginning and ending take locks, so they run in a thread, ordered by a `CallQueue`.
 A commit that has started always runs to completion: `shielded_outcome` defers a cancellation until then.
 
-That costs two threads' turns, and a flush for every few transactions. So a *shared* transaction, which is one of a
-local store without a producer or a group, begins in the event loop. Unless it is unusual, the loop also builds its
-commit, and the store's queue writes that together with those of other tasks.
+That costs two threads' turns, and a flush for every few transactions. So a shared transaction begins in the event loop.
+Unless it is unusual, the loop also builds its commit, and the store's queue writes that together with those of other
+tasks.
 
-A *write*, such as `send`, takes effect when it is called: at once, or in its turn in the `CallQueue`. A commit first
+A write, such as `send`, takes effect when it is called: at once, or in its turn in the `CallQueue`. A commit first
 waits for the writes. If one has failed and the program has not received the error, it aborts instead.
 """
 

@@ -1,7 +1,7 @@
 """Record batches, and the iterators that `read` and `batches` return.
 
 A backend returns serialized records, and this module deserializes them. `Batches.records` chains the records of batches
-in C, so that no Python code runs for each record. A *run* is the consecutive records that are decoded together.
+in C, so that no Python code runs for each record.
 
 The iterators can be used again after an error: the next `next()` continues after what could not be read. That is why
 they are not generators, which end with their first exception.
@@ -213,7 +213,7 @@ class SplittingReader:
     def _decode_or_split(self, decode: Callable[[Fetched], T], later_fragments: list[Fetched], fetched: Fetched) -> T:
         """Decode the records before the first invalid one, or raise its error if no record is before it.
 
-        `_fragments` becomes `later_fragments` and the rest of `fetched`. It is set last, so that an interrupt loses nothing.
+        `_fragments` becomes `later_fragments` and the rest of `fetched`. It is set last, so an interrupt loses nothing.
         """
         try:
             decoded = decode(fetched)

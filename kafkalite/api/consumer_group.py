@@ -1,6 +1,6 @@
 """ConsumerGroup: makes the calling thread a group member, and delivers the records of its partitions.
 
-A record is *in flight* from its delivery until it is *confirmed*, that is, counted as processed:
+What the program does next decides whether the in-flight records are confirmed:
 
     requesting more records        confirms the records delivered previously
     break, an exception, leaving   confirm nothing: the in-flight record is redelivered to the next loop or member
@@ -10,18 +10,19 @@ A record is *in flight* from its delivery until it is *confirmed*, that is, coun
 flight like any other, but any request for more records confirms it, even from a new loop. The error is therefore raised
 again only if the member leaves the group first.
 
-A *requester* is an object that identifies one loop over the group. A request confirms only the records that were
-delivered to the same requester, which is how a new loop gets the in-flight record again.
+A request confirms only the records that were delivered to the same requester, which is how a new loop gets the in-
+flight record again.
 
-A loop receives its records in *runs*: consecutive records of one partition that were decoded together
-(`groups.in_flight`). The backend's `Member` stores the confirmed positions and commits them. When the group changes, it
-interrupts the run, and applies the change before the next one. It identifies each partition by an opaque *key*.
+A loop receives its records in runs (`groups.in_flight`). The backend's `Member` stores the confirmed positions and
+commits them. When the group changes, it interrupts the run, and applies the change before the next one. It identifies
+each partition by an opaque key.
 
 `poll` and `batches` deliver a whole batch at once. While the program is in a loop over it (`groups.batch_loops`), a
-commit stops before that loop's current record, and a transaction is refused, because it needs the exact position.
+commit stops before that loop's current record, and a transaction is refused, because it needs the exact confirmed
+position.
 
 After a transaction that failed, or a commit whose outcome is unknown, the positions in memory mean nothing. The member
-must *rewind* to the committed offsets. Until that has succeeded, it delivers nothing, commits nothing and applies no
+must rewind to the committed offsets. Until that has succeeded, it delivers nothing, commits nothing and applies no
 change of the group.
 
 No offset may be committed before the earlier sends of this process's producers are stored, or a crash would lose the

@@ -1,4 +1,4 @@
-"""The transactions that *enclose* the running code: those of its `with` blocks, and that of a transactional handler.
+"""The transactions that enclose the running code.
 
 There is at most one for each store. A lookup reads through it, and a write that would bypass it is refused. Such a
 write cannot join the transaction instead, because it promises an offset and a stored record when it returns. Also, a

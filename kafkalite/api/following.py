@@ -1,7 +1,7 @@
-"""Followers of a key: `read(key=..., until=None)`.
+"""Key followers: `read(key=..., until=None)`.
 
-The followers of a topic in one store handle share a `Scan`, a thread that reads the new records. When it meets a
-followed key, it marks those offsets as *due* for that key's followers, and wakes them. A `KeyFollower` reads its due
+The key followers of a topic in one store handle share a `Scan`, a thread that reads the new records. When it meets a
+followed key, it marks those offsets as due for that key's followers, and wakes them. A `KeyFollower` reads its due
 offsets itself, as a bounded `read(key=...)` does. So a slow follower buffers no records, only ranges of offsets.
 
 A scan starts at the last stable offset; what a follower needs before that is due when it joins. A scan never changes

@@ -1,8 +1,7 @@
 """Turns the `start` and `until` arguments of reads into offsets, and opens readers for them.
 
-The *bounds* of a partition are its log start offset and its end. The *stable* bounds end at the last stable offset.
-Compaction *overtakes* a reader if it removes an unread record in favor of one after the reader's end. To miss no key,
-the reader must then *catch up*: it moves its end past the replacement (`kafkalite.backend.catch_up`).
+A read stays between the log start offset of a partition and its end offset, or its last stable offset. To miss no key,
+a reader that compaction overtakes moves its end past the replacement (`kafkalite.backend.catch_up`).
 """
 
 from collections import deque

@@ -1,8 +1,8 @@
 """Producer: collects records in batches, and commits them.
 
-`send` adds a record to its partition's open batch and returns. A batch is *sealed* when it is full, when its linger
-time is over, or when its outcome is asked for. Sealed batches wait in one queue, in order. The thread that commits
-takes all batches that are there. One thread commits at a time, which keeps the order of every partition:
+`send` adds a record to its partition's open batch and returns. A batch is sealed when it is full, when its linger time
+is over, or when its outcome is asked for. Sealed batches wait in one queue, in order. The thread that commits takes all
+batches that are there. One thread commits at a time, which keeps the order of every partition:
 
     open, by (topic, partition)  --seal-->  queue  --commit-->  done
 
@@ -16,10 +16,7 @@ Until a batch is stored, it holds back the progress of this process's groups (`a
 A signal handler must not enter kafkalite while that lock is held, which `@lifecycle.call` prevents. `send` is too hot
 for that guard, and `send_many` may run indefinitely. So the methods that they call are guarded instead.
 
-A topic's *encoder* serializes and validates its records, and chooses their partitions. Its checks take `_max_block`
-because they may refresh the topic's state before they refuse a record. The *formats* of a topic are its settings
-`key_format` and `value_format`, such as "json", which a handle's serdes must match. A record with a delay is
-*scheduled*: it is committed now, but appended to its topic only when it is due.
+An encoder's checks take `_max_block` because they may refresh the topic's state before they refuse a record.
 """
 
 import threading

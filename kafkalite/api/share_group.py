@@ -4,13 +4,10 @@ Members acquire records from the same partitions. An acquired record is locked f
 The member accepts it, releases it for another delivery, or rejects it. The record also becomes available again when its
 lock expires or the member's process exits. Records are not processed in order, even within a partition.
 
-An acquired record is *ready* until it is delivered to the application, and then *in flight* until it is acknowledged.
-
-An iteration with `until="end"` reads in *laps*. The first lap goes to the end offsets at its start. If compaction has
+An iteration with `until="end"` reads in laps. The first lap goes to the end offsets at its start. If compaction has
 meanwhile replaced unread records with later ones, another lap goes to those (`catch_up`).
 
-A record is *finished* once it is accepted or *archived*, that is, rejected or out of deliveries. A signal handler's
-`close()` ends the wait of a `@lifecycle.resumable` method, which then runs again from its start.
+A signal handler's `close()` ends the wait of a `@lifecycle.resumable` method, which then runs again from its start.
 """
 
 import threading

@@ -1,7 +1,7 @@
 """Store: an open store or a connection to a cluster.
 
-A `Store` validates arguments, and leaves the work to its *backend*: the local engine, or a network connection. It
-creates the topics, producers and groups that share this backend, and closes them when it is closed.
+A `Store` validates arguments, and leaves the work to its backend. It creates the topics, producers and groups that
+share this backend, and closes them when it is closed.
 
 Groups and maintenance take as long to import as everything else, so methods import them on first use.
 """

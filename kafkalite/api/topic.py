@@ -4,13 +4,7 @@ A handle has the topic's name, its state in the catalog, and serdes. Serdes belo
 only their formats. A handle is cheap to create, works in a forked child, and can be pickled for a spawned one. Threads
 may share it.
 
-A key or value is *raw* once its serde has turned it into bytes. A *log* is a partition as the backend knows it, by its
-log id. The *history* of a key is all its records, found through the key index.
-
-A record with a delay is *scheduled*: it is committed to the store's schedule, and gets an offset only when it is due.
-Its *schedule id* identifies it for `cancel`. An *expectation* is a precondition of a commit: the offset of a key's
-latest record, or the end of a log. The writer stores the outcome in the `Commit`: its `error`, or in `offsets` the base
-offset of each append.
+The writer stores the outcome of a write in its `Commit`: its `error`, or in `offsets` the base offset of each append.
 
 `aio.Topic` shares the private methods. That is why an append has three phases: prepare a `Commit`, pass it to the
 writer, and read its outcome. Likewise, asyncio passes its own `wait` to the readers, so that they do not sleep.

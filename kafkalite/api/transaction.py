@@ -10,11 +10,7 @@ offsets together.
           --commit-->  OPEN                           `commit()` found the store busy or full, or too few replicas
 
 Every outcome other than COMMITTED rewinds the group to its committed offsets; after UNKNOWN, once the store has
-resolved the commit. The keys that `get` has read are preconditions (*expectations*) of the commit
-(`writing.topic_view`).
-
-A *log id* is the store's number for one partition. A record with a delay is *scheduled*: it is appended to its topic
-only when it is due. To *seal* a batch is to close it to further records.
+resolved the commit. The keys that `get` has read are expectations of the commit (`writing.topic_view`).
 
 `due_ms` is None for a record without a delay, 0 if it is already due, and otherwise its due time. Only the last kind is
 scheduled. `MAX_OVERHEAD` is the most bytes that the journal adds to a batch. `calls.within(deadline, work, ...)`
@@ -1170,7 +1166,7 @@ class Transaction(metaclass=AnswersHabits):
         return member_offsets
 
     def _new_commit(self, member_offsets: MemberOffsets | None) -> Commit:
-        """Return a commit of what was sent. Its *expectations* are the offsets that must not have changed."""
+        """Return a commit of what was sent. Its expectations are the offsets that must not have changed."""
         commit = Commit()
         commit.member_offsets = member_offsets
         commit.group_offsets = self._group_offsets

@@ -1,7 +1,6 @@
 """Checks the arguments of a pool before it starts a process.
 
-A *lifespan* is the user's function for the startup and the shutdown of each worker. If it yields a value, the handler
-gets that as its second argument.
+If the lifespan yields a value, the handler gets that as its second argument.
 """
 
 import ast

@@ -1,4 +1,4 @@
-"""An attempt: consecutive records of one partition, on their way through the handler.
+"""An attempt, and its outcome.
 
 Usually it has one record. A handler of batches gets all its records in one call. A transactional handler of records is
 called for each of them in turn, with one transaction.

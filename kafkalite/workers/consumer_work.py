@@ -1,6 +1,6 @@
 """A worker's side of a consumer group: which records are next, and what their outcome does to their partition.
 
-Its `Order` says which records may run, and keeps the positions. Only a single record uses up attempts:
+Its `Order` says which records may run, and keeps the confirmed positions. Only a single record uses up attempts:
 
     what has failed                                    what follows
     a single record, or a transaction's first one      a retry; without attempts left, what `on_error` says
@@ -11,9 +11,8 @@ Its `Order` says which records may run, and keeps the positions. Only a single r
 The supervisor keeps the `History` of the records that have failed, so a partition can move to another worker while one
 waits for its retry. It has no history of other pools; `crash_marks` tell of their crashes.
 
-A *mark* is metadata that is committed with an offset before certain records run (`crash_marks`). The next commit removes it.
-With order by key, the metadata also lists the finished records after the offset (`finished_note`).
-A *burst* is a run with until="end". `ends` are the offsets at which it stops reading, and are None in any other run.
+With order by key, a commit's metadata lists the finished records after the offset (`finished_note`). `ends` is None
+except in a burst.
 """
 
 import logging

@@ -1,9 +1,9 @@
 """Crash marks: how a consumer group finds a record that kills the whole pool, when no supervisor is left to count that.
 
-Before a worker starts its first record of a partition, it commits that record's offset with a `CrashMark` as the metadata.
-Any later commit removes the mark. So if another pool finds one, its writer has died without making progress, and the
-cause is one of the next records, the mark's *range*. That pool *searches* the range: it runs its records one at a time,
-and marks each, so that the next crash counts against the right one.
+Before a worker starts its first record of a partition, it commits that record's offset with a `CrashMark` as the
+metadata. Any later commit removes the mark. So if another pool finds one, its writer has died without making progress,
+and the cause is one of the next records, up to the mark's `end`. That pool searches this range: it runs its records one
+at a time, and marks each, so that the next crash counts against the right one.
 
 A pool ignores its own marks, because its supervisor knows why each of its workers has died.
 """

@@ -1,9 +1,6 @@
 """A worker's loop, which runs in the member's thread. It is the same for all groups and handlers.
 
 take an attempt from the `Work` -> publish it in a seat -> have the `Executor` run it -> apply its outcome
-
-A *seat* is a struct in the memory that the worker shares with its supervisor. It shows which call is in flight, even
-after a crash. A *retired* worker takes no more records, because the supervisor is replacing it.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,6 +1,6 @@
 """Where a worker's attempts run: in the member's own thread, in other threads, or as tasks of an event loop.
 
-The *member's thread* is the only one that uses the group. It calls all methods of an `Executor`.
+The member's thread, which alone uses the group, calls all methods of an `Executor`.
 """
 
 import asyncio

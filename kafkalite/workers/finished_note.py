@@ -4,8 +4,9 @@ It is the last part of that offset's metadata, after any crash mark and retry no
 
     kafkalite finished: topic 5f0c...9e, partition 2, offset 10, steps 1x3,4;
 
-Each *delta* is the distance to the next finished offset, and `1x3` is three deltas of 1. So 11, 12, 13 and 17 are
-finished. A note counts only for the topic id, partition and offset that it names, because tools may copy metadata.
+Each number in the list is a delta: the distance to the next finished offset, and `1x3` is three deltas of 1. So 11, 12,
+13 and 17 are finished. A note counts only for the topic id, partition and offset that it names, because tools may copy
+metadata.
 
 It has a terminator, because librdkafka may return metadata with arbitrary bytes after it.
 """

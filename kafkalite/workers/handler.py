@@ -1,9 +1,6 @@
 """Calls the user's handler for the records of an attempt, and turns its result into the attempt's outcome.
 
 Each call runs in a copy of the context that the lifespan has left, so no call sees the context variables of another.
-
-An attempt's *seat* shows its current call to the supervisor, in shared memory. A call is *overdue* once it has exceeded
-a time limit for which the supervisor kills the worker.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Order by key: the records of different keys run concurrently, and those of each key in order.
 
-The worker reads a *lookahead* of each partition into memory. It starts at the committed offset, so a crash repeats at most
-one lookahead. A record is *runnable* once the earlier records of its key are finished. The oldest runnable record starts
-first, so that a frequent key, which limits how fast the lookahead moves, never waits for the others.
+A partition's lookahead starts at the committed offset, so a crash repeats at most one lookahead. A record is *runnable*
+once the earlier records of its key are finished. The oldest runnable record starts first, so that a frequent key, which
+limits how fast the lookahead moves, never waits for the others.
 
     offset   10   11   12   13   14
     key       a    b    a    c    b        While 10 runs or waits for its retry, 12 waits. 11 and 13 run, and then 14.
@@ -140,7 +140,7 @@ class KeyOrder:
         return True
 
     def _lookahead_of(self, partition: Hashable) -> _Lookahead:
-        """Return a partition's lookahead. It is a new one at first, and after the topic was deleted and created again."""
+        """Return a partition's lookahead. It is new at first, and after the topic was deleted and created again."""
         topic, _ = self._member().owned[partition]
         lookahead = self._lookaheads.get(partition)
         if lookahead is not None and lookahead.topic_id == topic.topic_id:

@@ -1,4 +1,4 @@
-"""One of a pool's `workers`, which a series of processes fill, and the status that the pool reports."""
+"""A lineage of worker processes, and the status that the pool reports."""
 
 from collections import Counter
 from typing import Final, Literal, NamedTuple
@@ -62,7 +62,7 @@ class PoolStatus(NamedTuple):
 
 
 class Lineage:
-    """A worker's current process, and its *old* ones: those that were replaced, and are finishing their records."""
+    """A worker's current process, and its old ones: those that were replaced, and are finishing their records."""
 
     def __init__(self, number: int) -> None:
         self.number = number

@@ -1,4 +1,4 @@
-"""The memory that a worker shares with its supervisor: counters, and a *seat* for each attempt that may be in flight.
+"""The memory that a worker shares with its supervisor: counters, and a seat for each attempt that may be in flight.
 
 The supervisor can read it while a handler holds the GIL, and after the worker has died. The fields are written one at a
 time, so after SIGKILL each has either its old or its new value. Times are in milliseconds of the awake clock.

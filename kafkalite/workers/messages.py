@@ -1,6 +1,6 @@
 """What the supervisor and a worker exchange: the job at the worker's start, and then messages over a pipe.
 
-A *log id* is an integer for a partition that is the same in all processes of a pool (`link.log_id_of`).
+They name a partition by a log id that is the same in all processes of a pool (`supervisor_link.log_id_of`).
 """
 
 import math

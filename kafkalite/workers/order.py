@@ -1,7 +1,7 @@
 """The order in which a worker runs the records of a consumer group: `partition_order` or `key_order`.
 
-A partition's *position* is the offset of its first unfinished record. No commit passes it. A partition is identified by
-the member's key for it, and `ends` are the offsets at which reading stops, as in `backend.Member`.
+In a pool, a partition's confirmed position is the offset of its first unfinished record. No commit passes it. A
+partition is identified by the member's key for it, as in `backend.Member`.
 """
 
 from collections.abc import Callable, Collection, Hashable, Mapping

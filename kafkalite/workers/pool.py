@@ -1,15 +1,4 @@
-"""`run`, which checks a pool's arguments and starts its supervisor. It is the place to start reading this package.
-
-    in the calling process                             in each worker process
-    supervisor   starts, watches and stops workers     worker        startup, lifespan and exit
-    groups       what it does in each kind of group    dispatcher    the loop that starts each `attempt`
-    suspects     what follows a crash                  work          its side of the group
-    timeouts     what follows a timeout                handler       calls the user's function
-    control      lets other threads cancel calls       time_limits   cancels coroutines
-                                                       reporting     logs failures; see also `forwarded_logs`
-
-They communicate through `messages` and shared `memory`. `framework` is the interface for code that is built on a pool.
-"""
+"""`run`, which checks a pool's arguments and starts its supervisor."""
 
 import math
 from collections.abc import Callable

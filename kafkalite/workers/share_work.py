@@ -2,13 +2,11 @@
 
 A record that fails is released with a delay, and any worker may receive it later. The group counts deliveries,
 including those that ended in a crash, and archives a record at `max_delivery_count`. With concurrency, the crash in a
-record's last attempt may be another record's fault. So the group then allows one *spare delivery*, which runs alone.
+record's last attempt may be another record's fault. So the group then allows one spare delivery.
 
 A member cannot outlive one of its topics. If one is deleted, the worker exits, and its successor finds them by name.
 
-A *burst* is a run with until="end". It reads up to fixed *ends* in one *lap*, and needs another lap if compaction has
-replaced unread records with later ones. A *turn* is the supervisor's permission to repeat a record that may have
-crashed a worker. `work.Work` documents the public methods of `ShareWork`.
+A burst needs another lap if compaction has overtaken it. `work.Work` documents the public methods of `ShareWork`.
 """
 
 import logging

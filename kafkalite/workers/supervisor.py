@@ -8,16 +8,13 @@
     the supervisor is killed                   workers see their pipes close, finish and leave; the `reaper` kills those
                                                that exceed `job_timeout` or `ORPHAN_SECONDS`
 
-A worker that crashes is restarted after a delay. A worker is *retired* if it has an overdue call (`timeouts`), or is
-reserved for one record for too long (`suspects`). It then takes no more records, and its replacement starts at once,
-unless `workers` old processes are still running.
+A worker that crashes is restarted after a delay. A worker is retired if it has an overdue call (`timeouts`), or is
+reserved for one record for too long (`suspects`). Its replacement starts at once, unless `workers` old processes are
+still running.
 
 Everything happens in rounds of one thread, at least every `TICK_SECONDS` while the pool is busy.
 
-A *lineage* is one of the pool's `workers`, which a series of processes fill. A *call* is a call of the handler that is in
-flight, as the worker's shared memory shows it. It is *overdue* once it has exceeded its time limit. A *verdict* says
-which calls are at fault for a kill. A *log id* identifies a partition. The group `has_exclusive_partitions` if it is a
-consumer group, and not if it is a share group.
+The group `has_exclusive_partitions` if it is a consumer group, and not if it is a share group.
 """
 
 import math
@@ -608,7 +605,7 @@ class Supervisor:
         _log.warning("worker %d: %s", process.number, log_text(f"{text}\n{timeout.stack}".rstrip()))
 
     def _restart(self, lineage: Lineage, crashed: WorkerProcess, description: str) -> None:
-        """Schedule the successor of a crashed worker, or fail the pool if the lineage's workers keep failing to start."""
+        """Schedule the successor of a crashed worker, or fail the pool if its lineage keeps failing to start."""
         lineage.restarts += 1
         outlasts_outages = self._has_joined and self._hooks.until is None
         if not crashed.is_ready and not outlasts_outages:

@@ -192,7 +192,7 @@ class SupervisorLink:
             self.send(Reads(topic, partition, self._log_ids[key]))
         return self._log_ids[key]
 
-    # With until="end", a pool runs another *lap* if compaction has replaced unread records with later ones.
+    # With until="end", a pool runs another lap if compaction has replaced unread records with later ones.
 
     def record_handled(self, topic: str, partition: int, offsets: Iterable[int]) -> None:
         """Add records to the next `Handled` message."""

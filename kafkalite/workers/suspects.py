@@ -1,7 +1,7 @@
 """Finding the record that crashes a worker, without failing the others that were in flight.
 
 1. A crash counts against each record in flight, unless it has a known cause: a timeout, or a kill after SIGTERM.
-2. After two crashes a record is a *suspect*, and its next run begins with a *trial* that lasts twice as long as it had
+2. A suspect's next run begins with a trial, which lasts twice as long as it had
    run before a crash. A crash counts only against the suspects on trial, if there are any.
 3. Suspects run in halves: of those that a crash has counted against, a worker has at most half on trial at a time,
    beside its other records. If whole pools have died, that limit is for the pool, and a trial is the whole attempt.
@@ -9,9 +9,9 @@
 5. Only a crash while it runs alone fails a record.
 
 The search may take more crashes than a share group allows. So while a record's half has others in it, its deliveries
-are *excused*: a crash does not use them up.
+are excused.
 
-So a worker asks the supervisor for a *turn* before it repeats a record. A record that gets none is deferred, which uses
+So a worker asks the supervisor for a turn before it repeats a record. A record that gets none is deferred, which uses
 no attempt.
 """
 

@@ -1,16 +1,13 @@
 """A worker's side of time limits. `timeouts` has the supervisor's side.
 
-A call that exceeds its limit becomes *overdue*. Its attempt never ends, even if the call returns later: it stays in its
-seat until the supervisor kills the worker. Both processes read the deadline from that seat, so they need no message to
-agree that it has passed.
+The attempt of an overdue call never ends, even if the call returns later: it stays in its seat until the supervisor
+kills the worker. Both processes read the deadline from that seat, so they need no message to agree that it has passed.
 
 A coroutine is canceled first, so that it can clean up. It becomes overdue when it ends, or after `CANCEL_SECONDS`. Only
 the kill stops the threads and subprocesses that it may have started, which must not run beside its retry.
 
 A `cancelable` block that is canceled (`control`) gets a limit at that moment. Unlike after a timeout, the attempt of
 blocking code ends normally if the block ends before the kill.
-
-A *seat* is a struct for one attempt in the memory that the worker shares with its supervisor.
 """
 
 import asyncio

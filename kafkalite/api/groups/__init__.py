@@ -1,1 +1,17 @@
-"""The parts of `ConsumerGroup` and `ShareGroup`."""
+"""The components of `ConsumerGroup` and `ShareGroup`.
+
+Modules:
+
+    subscription  validates the arguments of a consumer group
+    in_flight     the records that its member is delivering
+    batch_loops   the program's loops over a batch
+    batch_timer   when a partition's batch is due
+
+    acquisitions  the records that a share group's member has acquired
+    failed_jobs   the dead letter topic of a job queue
+
+    closer        who has closed a member of either kind
+
+Ready record and unstored send are terms of `api`. Run is from `formats`, and confirm, in flight and exchange from
+`backend`.
+"""

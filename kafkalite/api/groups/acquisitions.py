@@ -2,9 +2,7 @@
 
     ready  --take-->  in flight  --accept, release, reject-->  pending  --exchange-->  written
 
-An *exchange* is one request to the backend, which writes acknowledgements and may acquire more records.
-
-A record that is *released* or *returned* becomes available to the group again. Only a release counts its delivery.
+A record that is released or returned becomes available to the group again. Only a release counts its delivery.
 
 The next acquisition writes the pending acknowledgements; without one, the background thread does so within 100 ms. A
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work

@@ -1,8 +1,8 @@
 """Tracks a program's loops over a batch from `poll` or `batches`, so that no commit passes the records ahead of them.
 
-A *loop* is any iterator over the batch. It is *unfinished* until it has raised StopIteration, or the program has
-dropped it, as `break` and `next(iter(batch))` do. Its *current* record is the one that it has returned last. That
-record may not be processed yet: `itertools.groupby`, for example, reads one record ahead.
+Any iterator over the batch counts as a loop. It is unfinished until it has raised StopIteration, or the program has
+dropped it, as `break` and `next(iter(batch))` do. Its current record is the one that it has returned last. That record
+may not be processed yet: `itertools.groupby`, for example, reads one record ahead.
 
 No Python code runs for each record. A loop's progress is read from its *cursor*, a built-in iterator that advances with
 it and knows how many items it has left.

@@ -1,6 +1,6 @@
-"""The in-flight records of a consumer group's member: those that it is delivering, and has not confirmed yet.
+"""The in-flight records of a consumer group's member.
 
-A loop receives a *run*, the records of one decoded batch, from an iterator that consists only of C functions.
+A loop receives a run from an iterator that consists only of C functions.
 
 The member's file holds the offset of the record that the member is handling (`system.member_file`). The column of
 offsets passes through `filterfalse(store_offset, offsets)`: that function stores each offset in the file's map and

@@ -1,1 +1,21 @@
-"""The parts of producers and transactions."""
+"""The components of producers and transactions.
+
+Modules:
+
+    builder         the open batches of one topic
+    delivery        a batch until its commit, and the future that `send` returns
+    commit_queue    commits a producer's sealed batches in order
+    callbacks       runs the callbacks of deliveries
+
+    bulk            reads the columns of `send_many`
+    tables          converts the argument of `append_table`
+    delays          the arguments and ids of scheduled records
+    topic_view      a topic as one transaction sees it
+
+    unstored_sends  keeps groups from passing an unstored send
+    send_owners     which attempt has sent a record
+    write_order     keeps a direct write after earlier sends
+
+The terms for sends are those of `api`. Column and seal are from `formats`, and expectation and scheduled from
+`backend`.
+"""

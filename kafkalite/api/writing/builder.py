@@ -1,8 +1,8 @@
 """The open batches of one topic, in a producer or in a transaction.
 
-A record is *plain* if it has only a value and perhaps a key. The accelerator adds a serialized plain record to an open
-batch in one step, which neither a thread nor a signal handler can interrupt (`accelerator/builder.c`). It declines a
-record that opens or fills a batch, or that may be invalid. The producer or the transaction then adds that itself.
+The accelerator adds a serialized plain record to an open batch in one call, which neither a thread nor a signal handler
+can interrupt (`accelerator/builder.c`). It declines a record that opens or fills a batch, or that may be invalid. The
+producer or the transaction then adds that itself.
 """
 
 from collections.abc import Iterator

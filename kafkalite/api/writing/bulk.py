@@ -1,10 +1,10 @@
-"""Reads the *columns* of `send_many`: its values, keys, headers and timestamps. An omitted column is None.
+"""Reads the columns of `send_many`: its values, keys, headers and timestamps. An omitted column is None.
 
-Columns that are in memory are read in *chunks* of many records, which is fastest.
+Columns that are in memory are read in chunks of many records, which is fastest.
 
-A *lazy* column, such as a generator, runs the program's code for each entry. That code may confirm a group's record,
-commit, send, block or raise. So lazy columns are read in *rows*, and each row is sent before the next one is read. No
-record then waits anywhere but in a producer's batch, where `linger_ms`, `buffer_memory` and the groups account for it.
+The program's code behind a lazy column may confirm a group's record, commit, send, block or raise. So lazy columns are
+read record by record, and each record is sent before the next one is read. No record then waits anywhere but in a
+producer's batch, where `linger_ms`, `buffer_memory` and the groups account for it.
 """
 
 from collections.abc import Iterable, Iterator, MappingView, Sequence

@@ -1,12 +1,12 @@
 """Delivery: what `send` returns, a light future of the record's offset.
 
-A `Delivery` has only two fields: the `PendingBatch` that has its record, and a *token* that identifies it there.
-All records of a batch share its outcome: they are committed together, or fail together. The delivery of `send_many`
-has a `PendingGroup` of batches instead, and no token.
+A `Delivery` has only two fields: the `PendingBatch` that has its record, and its record token. All records of a batch
+share its outcome: they are committed together, or fail together. The delivery of `send_many` has a `PendingGroup` of
+batches instead, and no token.
 
-The failure of a record is *reported* once its delivery has returned the error, so that `Producer.close` need not raise
-it. The error is also *taken* if that happened outside a callback. Until then, the failure keeps the groups of this
-process from storing their progress (`api.writing.unstored_sends`).
+The failure of a record is reported once its delivery has returned the error, so that `Producer.close` need not raise
+it. Until the error is also taken, the failure keeps the groups of this process from storing their progress
+(`api.writing.unstored_sends`).
 """
 
 import itertools

@@ -1,7 +1,7 @@
 """Which attempt of a worker pool has sent a record. Concurrent attempts share a producer's batches.
 
-A failed send holds back the groups until the program takes its error (`unstored_sends`). Usually they cannot
-tell whether it still will, and allow a grace period. For a record with an *owner*, the end of its attempt decides.
+A failed send holds back the groups until the program takes its error (`unstored_sends`). Usually they cannot tell
+whether it still will, and allow a grace period. For a record with a send owner, the end of its attempt decides.
 """
 
 from contextvars import ContextVar

@@ -1,18 +1,18 @@
-"""The sends of this process that are not stored yet. A group's progress never passes one of them.
+"""The unstored sends of this process. A group's progress never passes one of them.
 
 A typical loop reads each record from a group, and sends a result with a producer.
 
-If the group stored its position while the output was still in the producer's buffer, a crash would lose that output. So
-a position or an acknowledgement is stored only after every earlier send of its process, to any store. Kafka Streams has
-the same rule. Producers report their batches here, and each member of a group has a `SendBarrier` that tracks them.
+If the group stored its confirmed position while the output was still in the producer's buffer, a crash would lose that
+output. So a position or an acknowledgement is stored only after every earlier send of its process, to any store. Kafka
+Streams has the same rule. Producers report their batches here, and each member of a group has a `SendBarrier` that
+tracks them.
 
 - A local member's positions are in its file, from which other threads and processes commit them. The positions that it
   had when the oldest unstored batch was opened are a limit in that file. Nothing is flushed for this.
 - Every other commit first calls `flush`, or `try_flush` if it is automatic and can be left to a later one.
 
-The program *takes* the error of a failed send by calling `result()` or `exception()` of its delivery. A failed send
-holds the member back until the program has taken the error and then continues (`check`). If the program does not take
-it, the member raises `DeliveryError` from then on, and its successor gets the input again.
+A failed send holds the member back until the program has taken the error and then continues (`check`). If the program
+does not take it, the member raises `DeliveryError` from then on, and its successor gets the input again.
 """
 
 import math

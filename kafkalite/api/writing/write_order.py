@@ -1,7 +1,8 @@
-"""Keeps a *direct write*, which is one without a producer, after its process's earlier sends to the same topic.
+"""Keeps a direct write after its process's earlier sends to the same topic.
 
-The write first stores those sends. A *deletion* has only tombstones for a compacted topic, or removes a key or a
-scheduled record. It must work in a full store, where sends are stuck, so it waits only for the sends of its own keys.
+The write first stores those sends. A write that only deletes, with tombstones for a compacted topic or by removing a
+key or a scheduled record, must work in a full store, where sends are stuck, so it waits only for the sends of its own
+keys.
 
 A producer's delivery callbacks wait for nothing: each would flush its producer, and hold up the other callbacks.
 """
