@@ -67,14 +67,14 @@ class SchemaOperations:
         with self._lock:
             self._catch_up()
             names = sorted(self._versions) if topic is None else [f"{topic}-value", f"{topic}-key"]
-            rows = [self._summary(name, versions) for name in names if (versions := self._live_versions(name))]
+            rows = [self._summary(name, versions) for name in names if (versions := self._visible_versions(name))]
         return listing.page_of(rows, "subject")
 
     def subject(self, subject: str, version: int | None = None, base: int | None = None) -> Row:
         """Return a version, by default the latest. With `base`, mark the lines that differ from that version."""
         with self._lock:
             self._catch_up()
-            versions = self._live_versions(subject)
+            versions = self._visible_versions(subject)
             if not versions:
                 raise ValueError(f"there is no subject {subject!r}: the Schemas page lists them")
             summary = self._summary(subject, versions)
@@ -98,7 +98,7 @@ class SchemaOperations:
             "is_truncated": is_truncated,
         }
 
-    def _live_versions(self, subject: str) -> dict[int, _Version]:
+    def _visible_versions(self, subject: str) -> dict[int, _Version]:
         return {number: version for number, version in self._versions.get(subject, {}).items() if not version.deleted}
 
     def _summary(self, subject: str, versions: dict[int, _Version]) -> Row:

@@ -1,10 +1,10 @@
 """Searches a topic forward or backward from a position, and merges the matches of its partitions by timestamp.
 
-A search reads in rounds. Each round reads one window of offsets, twice as large as the last, from each partition that
+A search reads in rounds. Each round reads one range of offsets, twice as large as the last, from each partition that
 may still have one of the next matches. A match is returned only when no partition can have an earlier one, so a busy
 partition and a quiet one interleave correctly.
 
-If the topic has a key index, a search for a key reads only that key's records in each window.
+If the topic has a key index, a search for a key reads only that key's records in each range.
 
 A search ends when it has enough matches, at the end of the topic, or after `SEARCH_SECONDS`. It returns a cursor that
 the next call resumes from, so the page can show the progress of a long search and stop it. Following a topic repeats
@@ -37,7 +37,7 @@ HIT_CONTEXT: Final = 16
 Raw = kafkalite.Topic[bytes, bytes | None]
 RawRecord = kafkalite.Record[bytes, bytes | None]
 Cursor = dict[int, int]
-"""The next offset to read, by partition. In a backward search, the exclusive end of the next window."""
+"""The next offset to read, by partition. In a backward search, the exclusive end of the next range."""
 
 
 def open_topic(store: kafkalite.Store, name: str, topic_id: str | None = None) -> Raw:
@@ -226,7 +226,7 @@ class _Scan:
     partition: int
     unread: range
     """The offsets that remain, in the order of the search."""
-    window: int
+    read_size: int
     matches: list[_Entry] = field(default_factory=list)
     """Only rows are kept, so that large values do not accumulate in memory."""
     frontier: float = -math.inf
@@ -254,9 +254,9 @@ def search(
 
     With `keys`, only their records are read. The topic must have a key index.
     """
-    window = max(2, math.ceil(limit / max(1, len(cursor))))
+    read_size = max(2, math.ceil(limit / max(1, len(cursor))))
     unread = _unread(topic, cursor, backward=backward)
-    scans = {number: _Scan(number, offsets, window) for number, offsets in unread.items()}
+    scans = {number: _Scan(number, offsets, read_size) for number, offsets in unread.items()}
     total = sum(len(scan.unread) for scan in scans.values())
     if keys:
         for scan in scans.values():
@@ -266,11 +266,11 @@ def search(
     taken: list[_Entry] = []
     pending = [scan for scan in scans.values() if scan.unread]
     while pending and (deadline is None or monotonic() < deadline):
-        _read_windows(topic, pending, matches, describe, backward=backward)
+        _read_ranges(topic, pending, matches, describe, backward=backward)
         if deadline is None:  # The first round alone may be slow, so it does not count.
             deadline = monotonic() + SEARCH_SECONDS
         for scan in pending:
-            scan.window *= 2
+            scan.read_size *= 2
         taken, pending = _next_matches(scans, limit)
 
     # The next search starts at the first match that is not returned, or else at the first unread offset.
@@ -318,15 +318,15 @@ def _history(topic: Raw, partition: int, key: bytes, offsets: range) -> Iterator
     return topic.read(partition, key=key, start=offsets.start, until=offsets.stop)
 
 
-def _read_keys(topic: Raw, scans: Sequence[_Scan], windows: dict[int, range]) -> Iterator[list[RawRecord]]:
+def _read_keys(topic: Raw, scans: Sequence[_Scan], offset_ranges: dict[int, range]) -> Iterator[list[RawRecord]]:
     """Yield each record with one of the scans' keys as a batch of its own, in the order of each partition."""
     for scan in scans:
-        histories = [_history(topic, scan.partition, key, windows[scan.partition]) for key in scan.keys]
+        histories = [_history(topic, scan.partition, key, offset_ranges[scan.partition]) for key in scan.keys]
         for record in merge(*histories):
             yield [record]
 
 
-def _read_windows(
+def _read_ranges(
     topic: Raw,
     scans: Sequence[_Scan],
     matches: Callable[[RawRecord], bool],
@@ -334,18 +334,18 @@ def _read_windows(
     *,
     backward: bool,
 ) -> None:
-    """Read the next window of these partitions, in one request."""
+    """Read the next range of these partitions, in one request."""
     sign = -1 if backward else 1
-    windows = {scan.partition: scan.unread[: scan.window][::sign] for scan in scans}  # in ascending order
+    offset_ranges = {scan.partition: scan.unread[: scan.read_size][::sign] for scan in scans}  # in ascending order
     batches: Iterable[Sequence[RawRecord]]
     if scans[0].keys:
-        batches = _read_keys(topic, scans, windows)
+        batches = _read_keys(topic, scans, offset_ranges)
     else:
-        starts = {number: window.start for number, window in windows.items()}
-        ends = {number: window.stop for number, window in windows.items()}
+        starts = {number: offsets.start for number, offsets in offset_ranges.items()}
+        ends = {number: offsets.stop for number, offsets in offset_ranges.items()}
         batches = topic.batches(start=starts, until=ends)
 
-    new_matches: dict[int, list[_Entry]] = {number: [] for number in windows}
+    new_matches: dict[int, list[_Entry]] = {number: [] for number in offset_ranges}
     frontiers: dict[int, int] = {}
     for batch in filter(None, batches):
         # Batches arrive in ascending order, so the frontier of a backward search is a partition's first record.
@@ -367,7 +367,7 @@ def _read_windows(
 
     for scan in scans:
         scan.matches += new_matches[scan.partition][::sign]
-        scan.unread = scan.unread[scan.window :]
+        scan.unread = scan.unread[scan.read_size :]
         scan.frontier = frontiers.get(scan.partition, scan.frontier)
 
 

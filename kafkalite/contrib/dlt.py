@@ -4,13 +4,13 @@ dlt extracts rows into the files of a *load* in its local folder, with the state
 that folder is lost, the next load extracts other rows, or the same ones in another order, and a topic cannot take back
 what the lost load has appended. So the destination appends nothing to a table's topic until the store has all rows:
 
-    1. begin     The load replaces the pipeline's marker, provided that it was extracted from the stored state.
-    2. stage     Each batch becomes one record of `dlt.staging.<hash>`. The marker has the position in each file.
+    1. begin     The load replaces the pipeline's load marker, provided that it was extracted from the stored state.
+    2. stage     Each batch becomes one record of `dlt.staging.<hash>`. The load marker has the position in each file.
     3. seal      dlt's state and schema are stored. Until now, the next load would have discarded the batches.
     4. publish   Each batch is appended to its topic. Any run finishes this before it gets the state.
 
-Each commit also writes the marker, and fails if that has changed. The compacted topic `dlt.pipelines` has three keys
-for each pipeline: `<dataset>/<pipeline>/marker`, `…/state` and `…/schema`.
+Each commit also writes the load marker, and fails if that has changed. The compacted topic `dlt.pipelines` has three
+keys for each pipeline: `<dataset>/<pipeline>/marker`, `…/state` and `…/schema`.
 """
 
 import re
@@ -304,7 +304,7 @@ def _plain(value: Any) -> Any:
     return msgspec.to_builtins(value, builtin_types=kept, enc_hook=custom_encode)
 
 
-class _Marker(msgspec.Struct):
+class _LoadMarker(msgspec.Struct):
     """The progress of a pipeline's latest load. Its unpublished batches are at the offsets `start` to `end`."""
 
     load_id: str = ""
@@ -344,12 +344,12 @@ class _Loads:
         return json.typed_loadb(record.value)
 
     @contextmanager
-    def update(self, load_id: str | None = None) -> Iterator[tuple[Transaction, _Marker]]:
-        """Commit a transaction with the changed marker, which must be that of `load_id`."""
+    def update(self, load_id: str | None = None) -> Iterator[tuple[Transaction, _LoadMarker]]:
+        """Commit a transaction with the changed load marker, which must be that of `load_id`."""
         with self._store.transaction() as tx:
             record = tx.get(self._documents, f"{self._name}/marker")
             stored = record.value if record else None
-            marker = msgspec.json.decode(stored or b"{}", type=_Marker)
+            marker = msgspec.json.decode(stored or b"{}", type=_LoadMarker)
             before = msgspec.json.encode(marker)
             if load_id and (marker.load_id, marker.staging_id) != (load_id, self._staging.topic_id):
                 raise _refusal(f"load {load_id} was superseded by another run, or its staged rows were deleted")
@@ -398,7 +398,7 @@ class _Loads:
                 if marker.files.pop(file, None) != position:
                     raise _refusal(f"another run is loading {file}")
                 if not batch:
-                    return  # This commits the marker without the file.
+                    return  # This commits the load marker without the file.
                 tx.send(self._staging, [topic, batch], expected_end_offset=marker.end)
                 position += len(batch)
                 marker.files[file] = position
@@ -417,7 +417,7 @@ class _Loads:
     def publish(self) -> None:
         """Append the batches of a sealed load to their topics. Several runs may do this at the same time."""
         while True:
-            seen = _Marker(**self.get("marker") or {})
+            seen = _LoadMarker(**self.get("marker") or {})
             if not seen.is_sealed or seen.start >= seen.end:
                 break
             if seen.staging_id != self._staging.topic_id:
@@ -429,8 +429,8 @@ class _Loads:
         if seen.staging_id == self._staging.topic_id:
             self._staging.delete_records({0: seen.start})
 
-    def _publish_from(self, seen: _Marker) -> None:
-        """Publish the batches that a marker names, until another run changes the marker."""
+    def _publish_from(self, seen: _LoadMarker) -> None:
+        """Publish the batches that a load marker names, until another run changes the load marker."""
         try:
             for record in self._staging.read(0, start=seen.start, until=seen.end):
                 with self.update() as (tx, marker):
@@ -441,9 +441,9 @@ class _Loads:
                 seen = marker
                 self._staging.delete_records({0: marker.start})
         except (OffsetConflictError, OffsetOutOfRangeError):
-            # These errors are expected if another run has published the batch, and so has changed the marker.
+            # These errors are expected if another run has published the batch, and so has changed the load marker.
             self._store.flush()
-            if _Marker(**self.get("marker")) == seen:
+            if _LoadMarker(**self.get("marker")) == seen:
                 raise
 
     def _send(self, tx: Transaction, topic: str, batch: list[Any]) -> None:

@@ -1,10 +1,10 @@
-"""Appends the records of a source topic to its copy.
+"""Appends the records of a source topic to its target topic.
 
 A source may hold records that its own settings would reject today: they were compressed, a limit was lowered, the topic
 became compacted, or a Kafka client sent them without a timestamp. A local store accepts them without validation. A
-broker validates them itself, so its copy needs a higher `max_message_bytes` and `message_timestamp_after_max_ms`,
-and no compaction while it receives records without a key. The mirror makes these changes only while it first fills a
-copy that it has created, or on request.
+broker validates them itself, so its target topic needs a higher `max_message_bytes` and
+`message_timestamp_after_max_ms`, and no compaction while it receives records without a key. The mirror makes these
+changes only while it first fills a target topic that it has created, or on request.
 """
 
 import os
@@ -76,7 +76,7 @@ def sizes_of(keys: Sequence[bytes | None], values: Sequence[bytes | None], heade
 
 
 class Destination:
-    """The copy of one topic."""
+    """The target topic of one topic."""
 
     def __init__(self, store: Store, topic: Topic[bytes, bytes | None]) -> None:
         self.topic = topic
@@ -136,7 +136,7 @@ class Destination:
         ]
 
     def _warn_if_misplaced(self, partition: int, keys: Sequence[bytes | None]) -> None:
-        """Log a warning for the first key that a lookup in the copy would not find in this partition."""
+        """Log a warning for the first key that a lookup in the target topic would not find in this partition."""
         if self._has_misplaced_keys or not self.settings.get("key_index"):
             return
         if self._key_partitions is None:

@@ -2,12 +2,13 @@
 
 A group that has members in the target is skipped. Any other group gets the offset that corresponds to its offset in the
 source. That offset only moves forward, unless the mirror itself committed the current one: members may have consumed in
-the meantime. The offsets in a merged topic are not mirrored: a group would skip the records of the other sources.
+the meantime. The offsets in a combined topic are not mirrored: a group would skip the records of the other sources.
 
 A share group's start offset is that of its first unfinished record. The rest of its state is not mirrored, so the
 records after that offset are delivered in the target even if they are finished in the source.
 
-A topic is *merged* if its copy has other sources or fewer partitions, so that several partitions may share one.
+A topic is *combined* if its target topic has other sources or fewer partitions, so that several partitions may share
+one.
 """
 
 from collections.abc import Iterable, Mapping
@@ -36,7 +37,7 @@ class GroupOffsetSync:
         """The source offsets that need no further work."""
         self._written: Committed = {}
         """The target offsets that this mirror committed."""
-        self._merged: set[str] = set()
+        self._combined: set[str] = set()
         """The topics whose offsets are not mirrored."""
 
     def committed(self) -> Committed:
@@ -54,9 +55,9 @@ class GroupOffsetSync:
         """Commit the translated offsets in the target."""
         names = {partition.topic for offsets in changed.values() for partition in offsets}
         for name in names:
-            if not self._topics[name].is_merged:
+            if not self._topics[name].is_combined:
                 continue
-            self._merged.add(name)
+            self._combined.add(name)
             subject = f"group offsets of topic {name!r}"
             self._omissions.add(
                 subject,
@@ -93,7 +94,7 @@ class GroupOffsetSync:
             for topic_partition, offset in offsets.items()
             if synced.get(topic_partition) != offset
             and topic_partition.topic in self._topics
-            and topic_partition.topic not in self._merged
+            and topic_partition.topic not in self._combined
             and topic_partition.partition < len(self._topics[topic_partition.topic].partitions)
         }
 
@@ -104,17 +105,21 @@ class GroupOffsetSync:
         synced = {}
         for topic_partition, offset in offsets.items():
             topic = self._topics[topic_partition.topic]
-            if topic.is_merged:
+            if topic.is_combined:
                 continue
-            translated, is_final = topic.offset_in_copy(topic_partition.partition, offset)
+            translated, is_final = topic.offset_in_target(topic_partition.partition, offset)
             if is_final:
                 synced[topic_partition] = offset
 
-            in_copy = TopicPartition(topic.route.copy, topic_partition.partition)
-            current = in_target.get(in_copy)
+            target_partition = TopicPartition(topic.route.target_topic, topic_partition.partition)
+            current = in_target.get(target_partition)
             # An offset moves backward only if it is still the one that this mirror committed.
-            if current is None or current < translated or (current > translated and current == written.get(in_copy)):
-                updates[in_copy] = translated
+            if (
+                current is None
+                or current < translated
+                or (current > translated and current == written.get(target_partition))
+            ):
+                updates[target_partition] = translated
 
         try:
             self._alter(group_id, updates)

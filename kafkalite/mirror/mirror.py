@@ -73,7 +73,7 @@ LATE_CLAIM_SECONDS: Final = 300.0
 STALL_SECONDS: Final = 55.0
 """After a stall this long, the mirror may be fenced by Kafka itself, which aborts a transaction after 60 seconds."""
 MISSING_ERRORS: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
-"""Transient once the mirror has started: a store may come back, and a deleted copy is created again."""
+"""Transient once the mirror has started: a store may come back, and a deleted target topic is created again."""
 
 Target = str | os.PathLike[str]
 Config = Mapping[str, str | int | float | bool]
@@ -105,7 +105,7 @@ class MirrorPlan(NamedTuple):
     def check(self) -> None:
         """Raise `ConfigError` for an invalid argument."""
         texts = [("name", self.name, 0, 100), ("prefix", self.prefix, 0, 248)]
-        texts += [("rename", copy, 1, 249) for copy in self.rename.values()]
+        texts += [("rename", target_topic, 1, 249) for target_topic in self.rename.values()]
         for what, text, minimum, maximum in texts:
             if not isinstance(text, str) or not re.fullmatch(f"[a-zA-Z0-9._-]{{{minimum},{maximum}}}", text):
                 raise ConfigError(
@@ -123,12 +123,12 @@ class MirrorPlan(NamedTuple):
 
     def route(self, topic: str, source_id: str) -> Route:
         """Return where a topic is copied to. Raises `ConfigError`."""
-        copy = self.rename.get(topic, self.prefix + topic)
-        if copy == TOPIC:
+        target_topic = self.rename.get(topic, self.prefix + topic)
+        if target_topic == TOPIC:
             raise ConfigError(
                 f"topic {topic!r} cannot be copied to {TOPIC!r}, where mirrors record their progress: rename it"
             )
-        return Route(copy, topic, self.name, source_id)
+        return Route(target_topic, topic, self.name, source_id)
 
 
 class Mirror:
@@ -383,16 +383,16 @@ class MirrorSession:
 
     def _check_not_a_clone(self) -> None:
         """Raise `OffsetConflictError` before the claim would fence the mirror of another clone of the source."""
-        copies = self._target.topics()
-        if TOPIC in copies:
+        target_topics = self._target.topics()
+        if TOPIC in target_topics:
             known = read_progress(self._target.topic(TOPIC, create=False))
             for route in self._routes():
-                if route in known.progress and route.copy in copies:
+                if route in known.progress and route.target_topic in target_topics:
                     self._open(route).verify(known)
 
     def _sync_topics(self, stop: threading.Event) -> None:
         """Start copying new topics, and look for changes in the others."""
-        routes = [route for route in self._routes() if route.copy not in self._malformed]
+        routes = [route for route in self._routes() if route.target_topic not in self._malformed]
         if self._plan.syncs_settings:
             self._find_other_sources()
         for name in self._topics.keys() & {route.topic for route in routes}:
@@ -408,15 +408,15 @@ class MirrorSession:
             return  # The mirror was stopped.
 
         for route in new_routes:
-            if route.copy in known.malformed:
-                self._malformed[route.copy] = known.malformed[route.copy]
-        self._add([topic for topic in opened if topic.route.copy not in self._malformed], known)
+            if route.target_topic in known.malformed:
+                self._malformed[route.target_topic] = known.malformed[route.target_topic]
+        self._add([topic for topic in opened if topic.route.target_topic not in self._malformed], known)
 
     def _add(self, added: list[MirroredTopic], known: StoredProgress) -> None:
         """Resume topics, and commit their progress, which tells other mirrors about this source."""
-        copies = Counter(topic.route.copy for topic in added)
+        target_topics = Counter(topic.route.target_topic for topic in added)
         for topic in added:
-            topic.has_other_sources = copies[topic.route.copy] > 1
+            topic.has_other_sources = target_topics[topic.route.target_topic] > 1
             topic.resume(known)
             topic.sync()
             _warn_if_renamed(topic.route, known)
@@ -438,10 +438,10 @@ class MirrorSession:
             self._known = read_progress(self._progress_topic, after=self._known)
             for topic in self._topics.values():
                 topic.find_other_sources(self._known)
-                topic.check_merge()
+                topic.check_combination()
 
     def _sync_groups(self, changed: Committed, stop: threading.Event, seconds: float) -> None:
-        """Commit group offsets, once it is certain which copies have other sources."""
+        """Commit group offsets, once it is certain which target topics have other sources."""
         ends = self._progress_topic.end_offsets(isolation_level="read_uncommitted")
         try:
             if not wait_until_visible(self._target, self._progress_topic, ends, stop, seconds):
@@ -458,9 +458,9 @@ class MirrorSession:
         if TOPIC not in self._source.topics():
             return
         for route in read_progress(self._source.topic(TOPIC, create=False)).progress:
-            if route.copy in names and route.source_id == self._target.admin.cluster_id:
+            if route.target_topic in names and route.source_id == self._target.admin.cluster_id:
                 raise TopicSettingsError(
-                    f"topic {route.copy!r} of the source is mirrored from the target, and would be copied "
+                    f"topic {route.target_topic!r} of the source is mirrored from the target, and would be copied "
                     "in a loop: exclude the topic, or mirror it into a new store"
                 )
 
@@ -500,7 +500,7 @@ class MirrorSession:
                 for batch, copied in topic.new_batches(is_final=is_final):
                     yield topic, batch, copied
             except UnknownTopicError:
-                # This raises the error again if it is the copy that was deleted, and not the source's topic.
+                # This raises the error again if it is the target topic that was deleted, and not the source's topic.
                 _ = topic.target.partition_count
                 rarely.warning("topic %r was deleted in the source: its copy is kept", topic.name)
                 del self._topics[topic.name]
@@ -521,7 +521,7 @@ class MirrorSession:
             offsets = commit.parts[topic, number].offsets
             progress = topic.partitions[number]
             ranges = [delivery.result()[progress.target_partition] for delivery in deliveries]
-            # If another producer has written between the records, their offsets in the copy are not mapped.
+            # If another producer has written between the records, their offsets in the target topic are not mapped.
             if ranges[-1].stop - ranges[0].start == len(offsets):
                 progress.offsets.add(offsets, ranges[0].start)
 
@@ -537,12 +537,12 @@ class MirrorSession:
             for (topic, _), part in commit.parts.items():
                 destination = topic.destination
                 if destination.is_cluster:
-                    # This raises if the copy was created again. Kafka would accept the records into the new topic.
+                    # This raises if the target topic was created again. Kafka would accept the records into the new topic.
                     _ = topic.target.partition_count
 
                 needed = destination.needed_for(part)
                 if needed and not topic.may_alter:
-                    lacking = f"Topic {topic.route.copy!r} of the target needs {settings_text(needed)}"
+                    lacking = f"Topic {topic.route.target_topic!r} of the target needs {settings_text(needed)}"
                 elif needed:
                     if "cleanup_policy" in needed:
                         original = {name: destination.settings[name] for name in UNCOMPACTED}
@@ -567,9 +567,12 @@ def _warn_if_renamed(route: Route, known: StoredProgress) -> None:
     if route in known.progress:
         return
     for old in known.progress:
-        if old._replace(copy=route.copy) == route:
+        if old._replace(target_topic=route.target_topic) == route:
             rarely.warning(
-                "topic %r was copied to %r before: %r gets those records too", route.topic, old.copy, route.copy
+                "topic %r was copied to %r before: %r gets those records too",
+                route.topic,
+                old.target_topic,
+                route.target_topic,
             )
 
 

@@ -1,16 +1,16 @@
-"""MirroredTopic: a topic, its copy, and the progress of each partition.
+"""MirroredTopic: a topic, its target topic, and the progress of each partition.
 
 A *route* is a topic of one source together with its *copy*, the topic in the target that receives its records.
-`MirroredTopic` creates the copy, and `resume` checks whether an existing one can be continued:
+`MirroredTopic` creates the target topic, and `resume` checks whether an existing one can be continued:
 
-    the copy                            what happens
+    the target topic                    what happens
     is missing or empty                 it restarts at the source's log start offset
     has progress of this route          it resumes, if the source still has the last copied record
     has progress of other routes only   this source joins them, unless it is one of them under another name
     has records, and no progress        `TopicSettingsError`: it could get duplicates
 
-A partition of the copy that receives several source partitions is *merged*. No offset in it corresponds to a group's
-offset in one source, and compaction would let one source delete the records of another.
+A partition of the target topic that receives several source partitions is *combined*. No offset in it corresponds to a
+group's offset in one source, and compaction would let one source delete the records of another.
 
 An offset is valid only in the log that it came from. Each read of the source checks that the log is still the same,
 and raises `OffsetConflictError` if not:
@@ -32,7 +32,7 @@ from kafkalite import OffsetConflictError, RecordBatch, Store
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
-from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
+from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
 from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
 from kafkalite.runtime.log import warn_visibly
 
@@ -48,7 +48,7 @@ MIRRORED_SETTINGS: Final = (
     "delete_retention_ms",
     "key_index",
 )
-"""The settings that a copy takes from its source. They decide which records it keeps, and cannot refuse old records."""
+"""The settings that a target topic takes from its source. They decide which records it keeps, and cannot refuse old records."""
 RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
@@ -62,9 +62,9 @@ class MirroredTopic:
         self._has_cluster = is_cluster(target) or is_cluster(source)
         self._syncs_settings = syncs_settings
         self._is_new = False
-        """Whether this session has created the copy, and has not caught up yet."""
+        """Whether this session has created the target topic, and has not caught up yet."""
 
-        self.target = self._open_copy(target)
+        self.target = self._open_target(target)
         self.destination = Destination(target, self.target)
         self.partitions: list[PartitionProgress] = []
         self.has_other_sources = False
@@ -74,20 +74,20 @@ class MirroredTopic:
         """The offsets up to which earlier runs have reported removed records, if they have copied none."""
 
         self._topic_ids = [urlsafe_b64decode(topic.topic_id + "==").hex() for topic in (self.source, self.target)]
-        """The ids of the source's topic and of the copy, in hexadecimal."""
-        self._copy_ends = self.target.end_offsets(isolation_level="read_uncommitted")
+        """The ids of the source's topic and of the target topic, in hexadecimal."""
+        self._target_ends = self.target.end_offsets(isolation_level="read_uncommitted")
         """Read before the progress: a mirror commits its progress before its first record."""
         self._high_watermarks: Mapping[int, int] = {}
         """The source's high watermarks when it was last read."""
         self._read_ends: dict[int, int] = {}
         """The offsets up to which everything visible was read. Transaction markers may follow the last record."""
 
-    def _open_copy(self, target: Store) -> RawTopic:
-        """Open the copy. If it is missing, create it with the source's partition count and settings."""
-        name = self.route.copy
+    def _open_target(self, target: Store) -> RawTopic:
+        """Open the target topic. If it is missing, create it with the source's partition count and settings."""
+        name = self.route.target_topic
         count = self.source.partition_count
 
-        # `TopicSettingsError` means that the copy has its own partition count, or another mirror has just created it.
+        # `TopicSettingsError` means that the target topic has its own partition count, or another mirror has just created it.
         with suppress(TopicSettingsError):
             try:
                 # An empty topic that was created without a partition count adopts this one.
@@ -97,19 +97,19 @@ class MirroredTopic:
             except UnknownTopicError:
                 settings = self._source_settings()
 
-            copy = target.topic(name, partitions=count, **settings)
+            target_topic = target.topic(name, partitions=count, **settings)
             self._is_new = True
             _log_creation(name, count, settings)
-            return copy
+            return target_topic
         return target.topic(name, create=False)
 
     def resume(self, known: StoredProgress) -> None:
         """Load the progress of an earlier run. Raises `TopicSettingsError`, `OffsetConflictError`."""
         routes = self._routes(known)
         self.find_other_sources(known)
-        if not routes and self._copy_ends != self.target.beginning_offsets() and any(self._copy_ends.values()):
+        if not routes and self._target_ends != self.target.beginning_offsets() and any(self._target_ends.values()):
             raise TopicSettingsError(
-                f"topic {self.route.copy!r} of the target has records that no mirror copied there, or was "
+                f"topic {self.route.target_topic!r} of the target has records that no mirror copied there, or was "
                 "repartitioned: exclude or rename the topic, mirror into another target, or delete the topic there"
             )
 
@@ -117,7 +117,7 @@ class MirroredTopic:
         for route, partitions in routes.items():
             if route.mirror != self.route.mirror and self._has_copied_more(partitions, own):
                 raise TopicSettingsError(
-                    f"the records of topic {self.name!r} were already copied to {route.copy!r} by a mirror with "
+                    f"the records of topic {self.name!r} were already copied to {route.target_topic!r} by a mirror with "
                     f"name={route.mirror!r}: keep that name (--name). If the source is a clone, delete the records "
                     "that it was cloned with"
                 )
@@ -131,26 +131,26 @@ class MirroredTopic:
     def verify(self, known: StoredProgress) -> None:
         """Load this route's progress. Raise `OffsetConflictError` unless it is that of the source's log."""
         partitions: list[PartitionProgress] = []
-        if any(self._copy_ends.values()):  # An empty copy starts over, whatever its progress says.
+        if any(self._target_ends.values()):  # An empty target topic starts over, whatever its progress says.
             partitions = self._routes(known).get(self.route, [])
         self._load(partitions)
 
     def _routes(self, known: StoredProgress) -> dict[Route, list[PartitionProgress]]:
-        """Return the progress of all routes into the copy, without that of a deleted topic of the same name."""
+        """Return the progress of all routes into the target topic, without that of a deleted topic of the same name."""
         routes: dict[Route, list[PartitionProgress]] = {}
         for route, partitions in known.progress.items():
-            if route.copy != self.route.copy:
+            if route.target_topic != self.route.target_topic:
                 continue
             # Only the partitions from 0 up to the first one without valid progress count.
             for number in range(len(partitions)):
                 progress = partitions.get(number)
-                if progress is None or not self._is_of_this_copy(progress):
+                if progress is None or not self._is_of_this_target(progress):
                     break
                 routes.setdefault(route, []).append(progress)
         return routes
 
-    def _is_of_this_copy(self, progress: PartitionProgress) -> bool:
-        """Return whether progress has the id of the copy, and not that of a deleted topic of the same name."""
+    def _is_of_this_target(self, progress: PartitionProgress) -> bool:
+        """Return whether progress has the id of the target topic, and not that of a deleted topic of the same name."""
         return progress.topic_ids[1] == self._topic_ids[1]
 
     def _load(self, partitions: list[PartitionProgress]) -> None:
@@ -181,14 +181,14 @@ class MirroredTopic:
     def find_other_sources(self, known: StoredProgress) -> None:
         """Update `has_other_sources`. The progress may be that of only some partitions."""
         self.has_other_sources |= any(
-            route != self.route and self._is_of_this_copy(progress)
+            route != self.route and self._is_of_this_target(progress)
             for route, partitions in known.progress.items()
             for progress in partitions.values()
         )
 
     @property
-    def is_merged(self) -> bool:
-        """Whether a partition of the copy may receive the records of several partitions."""
+    def is_combined(self) -> bool:
+        """Whether a partition of the target topic may receive the records of several partitions."""
         return self.has_other_sources or any(
             progress.target_partition != number for number, progress in enumerate(self.partitions)
         )
@@ -196,7 +196,7 @@ class MirroredTopic:
     # Validating positions
 
     def _conflict(self, partition: int, reason: str, end: int = -1) -> OffsetConflictError:
-        """Return the error for a copy that cannot be continued. `end` is the source's end offset, or -1 if unknown."""
+        """Return the error for a target topic that cannot be continued. `end` is the source's end offset, or -1 if unknown."""
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
             f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "
@@ -271,17 +271,17 @@ class MirroredTopic:
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         count = len(high_watermarks)
         log_starts = self._check_bounds(high_watermarks)
-        copy_count = len(self.target.beginning_offsets())
+        target_count = len(self.target.beginning_offsets())
         self.destination.refresh()
         if self._syncs_settings:
-            self._apply_settings(count if copy_count < count else None)
+            self._apply_settings(count if target_count < count else None)
 
         new_partitions = range(len(self.partitions), count)
         ends = self.target.end_offsets(isolation_level="read_uncommitted") if new_partitions else {}
         for number in new_partitions:
             start = log_starts[number]
             target_partition = number % len(ends)
-            offsets = OffsetTranslator([OffsetRun(start, ends[target_partition], 0)])
+            offsets = OffsetTranslator([Stretch(start, ends[target_partition], 0)])
             self.partitions.append(
                 PartitionProgress(self.route.source_id, self._topic_ids, target_partition, start, offsets)
             )
@@ -290,29 +290,29 @@ class MirroredTopic:
                 self._report_removed(number, reported_end, start)
             self.unsaved.add(number)
 
-        self.check_merge()
+        self.check_combination()
         if new_partitions and len(ends) < count:
             rarely.warning(
                 "topic %r has %d partitions, and its copy %r has %d: partition N is copied to partition N %% %d",
                 self.name,
                 count,
-                self.route.copy,
+                self.route.target_topic,
                 len(ends),
                 len(ends),
             )
 
-    def check_merge(self) -> None:
-        """Raise `TopicSettingsError` if the copy is both merged and compacted."""
-        if self.is_merged and "compact" in self.destination.settings["cleanup_policy"]:
+    def check_combination(self) -> None:
+        """Raise `TopicSettingsError` if the target topic is both combined and compacted."""
+        if self.is_combined and "compact" in self.destination.settings["cleanup_policy"]:
             raise TopicSettingsError(
-                f"topic {self.route.copy!r} of the target is compacted, and has another source or fewer partitions "
+                f"topic {self.route.target_topic!r} of the target is compacted, and has another source or fewer partitions "
                 f"than {self.name!r}, so compaction would let unrelated records with the same key replace each other: "
                 "give this source its own topic (--prefix, --rename) with enough partitions, exclude the topic, or set "
                 "cleanup_policy=delete there"
             )
 
     def _source_settings(self) -> dict[str, Any]:
-        """Return the settings for the copy. It keeps the records' timestamps, including those of LogAppendTime."""
+        """Return the settings for the target topic. It keeps the records' timestamps, including those of LogAppendTime."""
         settings = {}
         for name, value in self.source.settings.items():
             setting = SETTINGS["topic"][name]
@@ -323,14 +323,14 @@ class MirroredTopic:
         return settings | {"message_timestamp_type": "CreateTime"}
 
     def _apply_settings(self, partitions: int | None) -> None:
-        """Give the copy the source's settings, and this number of `partitions` unless it is None."""
+        """Give the target topic the source's settings, and this number of `partitions` unless it is None."""
         desired = self._source_settings()
         current = self.destination.settings
         desired["max_message_bytes"] = max(self.source.settings["max_message_bytes"], current["max_message_bytes"])
         changed = {name: value for name, value in desired.items() if current[name] != value}
         if changed and self.has_other_sources:
             raise TopicSettingsError(
-                f"topic {self.route.copy!r} of the target has other sources, so it cannot follow the settings of this "
+                f"topic {self.route.target_topic!r} of the target has other sources, so it cannot follow the settings of this "
                 f"one ({settings_text(changed)}): omit sync_settings (--sync-settings)"
             )
 
@@ -345,7 +345,7 @@ class MirroredTopic:
 
     @property
     def may_alter(self) -> bool:
-        """Whether the copy's settings may be changed so that it accepts the source's records."""
+        """Whether the target topic's settings may be changed so that it accepts the source's records."""
         return self._syncs_settings or self._is_new
 
     def finish_creation(self) -> None:
@@ -439,7 +439,7 @@ class MirroredTopic:
         for number in unchecked:
             self._check_last_record(number, None)
 
-    def offset_in_copy(self, partition: int, offset: int) -> tuple[int, bool]:
+    def offset_in_target(self, partition: int, offset: int) -> tuple[int, bool]:
         """Translate a source offset. Also return whether the result is final: an open transaction can delay that.
 
         If the map does not have the offset, this counts the records after the nearest one that it has. In a compacted
@@ -460,7 +460,7 @@ class MirroredTopic:
         if translated > self.target.end_offsets()[partition]:
             return translated, False
 
-        # Skip as many records in the copy.
+        # Skip as many records in the target topic.
         for batch in self.target.batches(partition, start=translated):
             if to_skip < len(batch):
                 return batch.offsets[to_skip], is_final
@@ -470,7 +470,7 @@ class MirroredTopic:
 
 
 def _log_creation(name: str, partition_count: int, settings: Mapping[str, Any]) -> None:
-    """Log a new copy. It is a warning if the copy has inherited a limited retention."""
+    """Log a new target topic. It is a warning if the target topic has inherited a limited retention."""
     changed = {key: value for key, value in settings.items() if value != SETTINGS["topic"][key].default}
     text = settings_text({"partitions": partition_count, **changed})
     if max(settings["retention_ms"], settings["retention_bytes"]) < 0:

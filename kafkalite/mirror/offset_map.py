@@ -1,24 +1,24 @@
-"""Maps the offsets of a source partition to those of its copy.
+"""Maps the offsets of a source partition to those of its target topic.
 
-Copies keep their order, but not always their offsets: a compacted source has gaps, and each transaction marker takes an
-offset. The map is a list of runs. Within a run, offsets are consecutive in both partitions:
+Copied records keep their order, but not always their offsets: a compacted source has gaps, and each transaction marker
+takes an offset. The map is a list of stretches. Within a stretch, offsets are consecutive in both partitions:
 
-    source   0 1 2 3 4     7 8 9         runs  (0, 0, 5), (7, 6, 3)
+    source   0 1 2 3 4     7 8 9         stretches  (0, 0, 5), (7, 6, 3)
     target   0 1 2 3 4 (5) 6 7 8
 
-A map has at most `MAX_RUNS` runs. Beyond that, it drops every second run of the older half. Recent offsets therefore
-map exactly, and old ones map to an earlier record.
+A map has at most `MAX_STRETCHES` stretches. Beyond that, it drops every second stretch of the older half. Recent
+offsets therefore map exactly, and old ones map to an earlier record.
 """
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-MAX_RUNS: Final = 64
+MAX_STRETCHES: Final = 64
 
 
-class OffsetRun(NamedTuple):
-    """`records` consecutive offsets, starting at `source` in the source and at `target` in the copy."""
+class Stretch(NamedTuple):
+    """`records` consecutive offsets, starting at `source` in the source and at `target` in the target topic."""
 
     source: int
     target: int
@@ -26,10 +26,10 @@ class OffsetRun(NamedTuple):
 
 
 class OffsetTranslator:
-    """The runs of one partition, in order. The first one starts where the copy starts."""
+    """The stretches of one partition, in order. The first one starts where the target topic starts."""
 
-    def __init__(self, runs: Iterable[OffsetRun]) -> None:
-        self.runs = list(runs)
+    def __init__(self, stretches: Iterable[Stretch]) -> None:
+        self.stretches = list(stretches)
 
     def add(self, offsets: Sequence[int], target: int) -> None:
         """Add copied records: their offsets in the source, and the offset of the first in the target."""
@@ -38,26 +38,26 @@ class OffsetTranslator:
         if has_gaps:
             for index in range(1, len(offsets)):
                 if offsets[index] != offsets[index - 1] + 1:
-                    self._add(OffsetRun(offsets[first], target + first, index - first))
+                    self._add(Stretch(offsets[first], target + first, index - first))
                     first = index
-        self._add(OffsetRun(offsets[first], target + first, len(offsets) - first))
+        self._add(Stretch(offsets[first], target + first, len(offsets) - first))
 
-        while len(self.runs) > MAX_RUNS:
-            del self.runs[1 : len(self.runs) // 2 : 2]
+        while len(self.stretches) > MAX_STRETCHES:
+            del self.stretches[1 : len(self.stretches) // 2 : 2]
 
-    def _add(self, run: OffsetRun) -> None:
-        last = self.runs[-1]
-        if (last.source + last.records, last.target + last.records) == (run.source, run.target):
-            self.runs[-1] = last._replace(records=last.records + run.records)
+    def _add(self, stretch: Stretch) -> None:
+        last = self.stretches[-1]
+        if (last.source + last.records, last.target + last.records) == (stretch.source, stretch.target):
+            self.stretches[-1] = last._replace(records=last.records + stretch.records)
         else:
-            self.runs.append(run)
+            self.stretches.append(stretch)
 
     def find(self, offset: int) -> tuple[int, int]:
-        """Return the nearest mapped source offset at or before `offset`, and the corresponding offset of the copy.
+        """Return the nearest mapped source offset at or before `offset`, and the corresponding offset of the target topic.
 
-        An offset before the first run maps to the start of that run.
+        An offset before the first stretch maps to the start of that stretch.
         """
-        index = bisect_right(self.runs, offset, key=lambda run: run.source) - 1
-        nearest = self.runs[max(0, index)]
+        index = bisect_right(self.stretches, offset, key=lambda stretch: stretch.source) - 1
+        nearest = self.stretches[max(0, index)]
         ahead = min(max(0, offset - nearest.source), nearest.records)
         return nearest.source + ahead, nearest.target + ahead

@@ -1,11 +1,11 @@
 """Progress: how far a partition has been copied, stored in the target's topic `kafkalite-mirror`.
 
-The key is the copy, the source's partition, its topic, the mirror's name (usually empty) and the source's cluster id:
-`orders/3/orders//iY1wSg…`. So each source of a copy has its own records. The value is JSON:
+The key is the target topic, the source's partition, its topic, the mirror's name (usually empty) and the source's
+cluster id: `orders/3/orders//iY1wSg…`. So each source of a target topic has its own records. The value is JSON:
 
     {"source": "iY1wSg…",             the cluster id of the source
-     "topics": ["9f3c…", "04be…"],    the ids of the topic and of its copy
-     "to": 3,                         the partition of the copy; it never changes, which keeps the records in order
+     "topics": ["9f3c…", "04be…"],    the ids of the topic and of its target topic
+     "to": 3,                         the partition of the target topic; it never changes, which keeps the records in order
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
      "previous": [1498, 80211377],    the one before it, or null
@@ -27,7 +27,7 @@ from zlib import crc32
 from kafkalite import KafkaTimeoutError, Producer, Store, Topic
 from kafkalite.errors import CorruptRecordError
 from kafkalite.mirror.destination import is_cluster
-from kafkalite.mirror.offset_map import OffsetRun, OffsetTranslator
+from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
 from kafkalite.runtime.log import RepeatedLog
 
 TOPIC: Final = "kafkalite-mirror"
@@ -41,16 +41,16 @@ RawTopic = Topic[bytes, bytes | None]
 
 
 class Route(NamedTuple):
-    """A topic of one source, and its copy. `mirror` is the mirror's name, which tells clones of a store apart."""
+    """A topic of one source, and its target topic. `mirror` is the mirror's name, which tells clones of a store apart."""
 
-    copy: str
+    target_topic: str
     topic: str
     mirror: str
     source_id: str
 
     def key(self, partition: int) -> bytes:
         """Return the key of a partition's progress record."""
-        return f"{self.copy}/{partition}/{self.topic}/{self.mirror}/{self.source_id}".encode()
+        return f"{self.target_topic}/{partition}/{self.topic}/{self.mirror}/{self.source_id}".encode()
 
 
 @dataclass
@@ -76,7 +76,7 @@ class PartitionProgress:
             "last": self.last,
             "previous": self.previous,
             "newest": self.newest,
-            "runs": self.offsets.runs,
+            "runs": self.offsets.stretches,
         }
         return json.dumps(value, separators=(",", ":")).encode()
 
@@ -84,17 +84,17 @@ class PartitionProgress:
     def decode(cls, value: bytes) -> Self:
         """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
         fields: dict[str, Any] = json.loads(value)
-        runs = [OffsetRun(*map(int, run)) for run in fields["runs"]]
+        runs = [Stretch(*map(int, run)) for run in fields["runs"]]
         last = fields["last"]
         previous = fields["previous"]
         epoch, timestamp_ms = map(int, fields["newest"])
-        source_topic_id, copy_id = map(str, fields["topics"])
+        source_topic_id, target_topic_id = map(str, fields["topics"])
         return cls(
             str(fields["source"]),
-            [source_topic_id, copy_id],
+            [source_topic_id, target_topic_id],
             int(fields["to"]),
             int(fields["next"]),
-            OffsetTranslator(runs or [OffsetRun(0, 0, 0)]),
+            OffsetTranslator(runs or [Stretch(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
             None if previous is None else (int(previous[0]), int(previous[1])),
             (epoch, timestamp_ms),
@@ -102,7 +102,7 @@ class PartitionProgress:
 
 
 class StoredProgress(NamedTuple):
-    """The latest progress by route and partition, the error for each malformed copy, and where the read ended."""
+    """The latest progress by route and partition, the error for each malformed target topic, and where the read ended."""
 
     progress: dict[Route, dict[int, PartitionProgress]]
     malformed: dict[str, CorruptRecordError]

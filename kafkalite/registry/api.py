@@ -2,7 +2,7 @@
 
 A *subject* is a name with a list of schema *versions*. Its *level* is the compatibility that a new version must have,
 and its *mode* says whether it may be changed. A deletion is first *soft*, which only hides a version, and may then be
-made permanent. A *live* version is one that is not deleted. `fields` are a schema with its type and references.
+made permanent. A *visible* version is one that is not deleted. `fields` are a schema with its type and references.
 """
 
 import re
@@ -244,31 +244,31 @@ def _delete_subject(subjects: RegistryState, request: Request) -> Outcome:
     """Soft-delete a subject, or remove a soft-deleted one with `permanent`. Respond with its version numbers."""
     (subject,) = request.path
     _check_writable(subjects, subject)
-    live = subjects.versions(subject)
+    visible = subjects.versions(subject)
     versions = subjects.versions(subject, deleted=True)
     subjects.version(subject, None, deleted=True)  # raises for an unknown subject
 
     if request.flag("permanent"):
-        if live:
+        if visible:
             raise ApiError(
                 api_error.SUBJECT_NOT_SOFT_DELETED,
                 f"Subject '{subject}' was not deleted first before being permanently deleted",
             )
         return [version.number for version in versions], [(version.key, None) for version in versions]
 
-    if not live:
+    if not visible:
         raise ApiError(
             api_error.SUBJECT_SOFT_DELETED, f"Subject '{subject}' was soft deleted. Set permanent=true to delete it"
         )
 
-    _check_unreferenced(subjects, live)
-    last = live[-1].number
+    _check_unreferenced(subjects, visible)
+    last = visible[-1].number
     changes: list[Change] = [(key_of("DELETE_SUBJECT", subject), encoded({"subject": subject, "version": last}))]
     if subject in subjects.levels:
         changes.append((key_of("CONFIG", subject), None))
     if subject in subjects.modes:
         changes.append((key_of("MODE", subject), None))
-    return [version.number for version in live], changes
+    return [version.number for version in visible], changes
 
 
 def _delete_version(subjects: RegistryState, request: Request) -> Outcome:
@@ -314,7 +314,7 @@ def _with_id(subjects: RegistryState, request: Request) -> list[Version]:
     return versions
 
 
-def _live_with_id(subjects: RegistryState, request: Request) -> list[Version]:
+def _visible_with_id(subjects: RegistryState, request: Request) -> list[Version]:
     return [version for version in _with_id(subjects, request) if request.flag("deleted") or not version.is_deleted]
 
 
@@ -328,11 +328,11 @@ def _get_schema_text(subjects: RegistryState, request: Request) -> Outcome:
 
 
 def _get_subjects_of_schema(subjects: RegistryState, request: Request) -> Outcome:
-    return request.page(sorted({version.subject for version in _live_with_id(subjects, request)})), ()
+    return request.page(sorted({version.subject for version in _visible_with_id(subjects, request)})), ()
 
 
 def _get_versions_of_schema(subjects: RegistryState, request: Request) -> Outcome:
-    versions = request.page(_live_with_id(subjects, request))
+    versions = request.page(_visible_with_id(subjects, request))
     return [{"subject": version.subject, "version": version.number} for version in versions], ()
 
 

@@ -7,7 +7,7 @@ the types. What cannot be proved is reported as a difference, with the constrain
 The *goal* is the reader's constraint that is being proved. A *choice* is an `anyOf` or a `oneOf`. A *problem* is the
 text that says why a proof failed: a path in the schema, a colon, and a reason. It is None if the proof succeeded.
 
-Schemas may be recursive, so a claim is assumed while it is being proved. That is sound, because a claim can recur only
+Schemas may be recursive, so a lemma is assumed while it is being proved. That is sound, because a lemma can recur only
 for a part of the document.
 """
 
@@ -21,7 +21,7 @@ from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES,
 from kafkalite.runtime.noop import never
 
 MAX_STEPS: Final = 200_000
-"""The maximum number of claims in a proof."""
+"""The maximum number of lemmas in a proof."""
 
 Premises = tuple[Constraint, ...]
 
@@ -59,38 +59,38 @@ def difference(reader: SchemaNode, writer: SchemaNode, is_timed_out: Callable[[]
 
 
 class _Proof:
-    """Each method returns None if its claim holds, and otherwise a relative path and the reason."""
+    """Each method returns None if its lemma holds, and otherwise a relative path and the reason."""
 
     def __init__(self, is_timed_out: Callable[[], bool]) -> None:
         self._is_timed_out = is_timed_out
         self._steps = 0
         self._assumed: dict[Hashable, None] = {}
-        """The claims that are proved or being proved, as an ordered set, so that the latest can be withdrawn."""
+        """The lemmas that are proved or being proved, as an ordered set, so that the latest can be withdrawn."""
         self._refuted: dict[Hashable, str] = {}
-        """The problem of each claim that has failed."""
+        """The problem of each lemma that has failed."""
 
     def _step(self) -> None:
         self._steps += 1
         if self._steps > MAX_STEPS or self._is_timed_out():
             raise _UndecidedError("the schemas are too large to be compared")
 
-    def _claim(self, claim: Hashable, problems: Iterator[str | None]) -> str | None:
-        """Prove a claim once. If it fails, so may everything that was proved while it was assumed."""
+    def _prove_once(self, lemma: Hashable, problems: Iterator[str | None]) -> str | None:
+        """Prove a lemma once. If it fails, so may everything that was proved while it was assumed."""
         self._step()
-        if claim in self._assumed or claim in self._refuted:
-            return self._refuted.get(claim)
+        if lemma in self._assumed or lemma in self._refuted:
+            return self._refuted.get(lemma)
 
         count = len(self._assumed)
-        self._assumed[claim] = None
+        self._assumed[lemma] = None
         if problem := _first(problems):
-            self._refuted[claim] = problem
+            self._refuted[lemma] = problem
             while len(self._assumed) > count:
                 self._assumed.popitem()
         return problem
 
     def accepts(self, reader: SchemaNode, premises: Premises) -> str | None:
         """Prove that the reader accepts every value that satisfies the premises."""
-        return self._claim((reader, premises), (self._follows(goal, premises) for goal in _flatten([reader])))
+        return self._prove_once((reader, premises), (self._follows(goal, premises) for goal in _flatten([reader])))
 
     def _is_same(self, first: Constraint, second: Constraint) -> bool:
         if (first.keyword, len(first.nodes), first.value) != (second.keyword, len(second.nodes), second.value):
@@ -98,7 +98,7 @@ class _Proof:
         return all(map(self._is_same_node, first.nodes, second.nodes))
 
     def _is_same_node(self, first: SchemaNode, second: SchemaNode) -> bool:
-        return self._claim((first, second), self._differences(first, second)) is None
+        return self._prove_once((first, second), self._differences(first, second)) is None
 
     def _differences(self, first: SchemaNode, second: SchemaNode) -> Iterator[str]:
         if (first is ANYTHING) != (second is ANYTHING) or len(first.constraints) != len(second.constraints):
@@ -393,7 +393,7 @@ def _case(premises: Premises, choice: Constraint, index: int) -> Premises:
 
 @lru_cache(maxsize=1024)
 def _negation(choice: Constraint, index: int) -> Constraint:
-    """Negate the other branches. The cache lets a recursive proof recognize its claims."""
+    """Negate the other branches. The cache lets a recursive proof recognize its lemmas."""
     return Constraint("not", None, choice.nodes[:index] + choice.nodes[index + 1 :])
 
 

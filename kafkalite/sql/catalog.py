@@ -2,7 +2,7 @@
 
     the topic `_sql`            `query:NAME` is a `Definition`; for `columns:TOPIC`, see `formats.tables.declared`
     the group `sql-NAME-ID`     the query's offsets
-    the topic `_sql-NAME-ID`    its `state`, and its `Checkpoint` as the last record of every commit
+    the topic `_sql-NAME-ID`    its `state`, and its `QueryCheckpoint` as the last record of every commit
     the transactional id        `sql-NAME`: whoever runs, replaces or drops the query fences its previous holder
 
 The ID is new with each creation, so a query never finds what a dropped query of the same name has left behind.
@@ -98,7 +98,7 @@ class TargetVersion(NamedTuple):
     partitions: int
 
 
-class Checkpoint(msgspec.Struct):
+class QueryCheckpoint(msgspec.Struct):
     """The progress of a query, as of a commit."""
 
     source_id: str
@@ -210,7 +210,7 @@ def columns_record(topic: RawTopic, types: dict[str, str], *, is_fixed: bool) ->
     return {KEY_PREFIX + topic.name.encode(): msgspec.json.encode(Declaration(topic.topic_id, types, is_fixed))}
 
 
-def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
+def last_checkpoint(store: Store, definition: Definition) -> QueryCheckpoint | None:
     """Return a query's checkpoint without reading its state, or None if it has never run."""
     try:
         records = list(store.topic(definition.state_topic, create=False).tail(1))
@@ -219,16 +219,16 @@ def last_checkpoint(store: Store, definition: Definition) -> Checkpoint | None:
     if not records:
         return None
 
-    checkpoint = entry(definition.state_topic, records[0].key, records[0].value, Checkpoint)
+    checkpoint = entry(definition.state_topic, records[0].key, records[0].value, QueryCheckpoint)
     if checkpoint is None:
-        return Checkpoint("", definition.revision, definition.types, error=str(_malformed_state(definition)))
+        return QueryCheckpoint("", definition.revision, definition.types, error=str(_malformed_state(definition)))
     return checkpoint
 
 
-def verified_checkpoint(definition: Definition, saved: dict[bytes, bytes]) -> Checkpoint:
+def verified_checkpoint(definition: Definition, saved: dict[bytes, bytes]) -> QueryCheckpoint:
     """Remove the checkpoint from a query's saved state, and return it. Raises `QueryError` if anything is malformed."""
     try:
-        checkpoint = msgspec.json.decode(saved.pop(CHECKPOINT), type=Checkpoint)
+        checkpoint = msgspec.json.decode(saved.pop(CHECKPOINT), type=QueryCheckpoint)
         for key, value in saved.items():
             if not key:
                 raise _malformed_state(definition)

@@ -17,7 +17,7 @@ from kafkalite.sql.chunks import latest
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.topics import SourceTopic
 
-POSITION: Final = ("_partition", "_offset")
+RECORD_ID: Final = ("_partition", "_offset")
 
 
 def record_name(topic: str, chunk: Chunk, index: int) -> str:
@@ -52,7 +52,7 @@ class Input:
         self.layout = topic.layout(words, known)
         self._database = database
         self._words = words
-        self._named = {word.lower() for word in words} | set(POSITION)
+        self._named = {word.lower() for word in words} | set(RECORD_ID)
         self._has_star = has_star
         self._is_pinned = is_pinned
 

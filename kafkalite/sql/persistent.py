@@ -3,8 +3,8 @@
 Each chunk is one transaction, which commits the results, the dead letters, the changed state and the offsets. A query
 that was killed therefore continues where it stopped. A chunk with many dead letters takes several transactions.
 
-The state is stored in the query's *state topic*, together with a `Checkpoint`: the positions, column types and counts
-that belong to it. A definition's *revision* increases when CREATE OR REPLACE changes the query.
+The state is stored in the query's *state topic*, together with a `QueryCheckpoint`: the positions, column types and
+counts that belong to it. A definition's *revision* increases when CREATE OR REPLACE changes the query.
 """
 
 from collections import Counter
@@ -38,7 +38,7 @@ from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import UNKNOWN
 from kafkalite.sql import catalog
 from kafkalite.sql.aggregation import NULL_TYPE
-from kafkalite.sql.catalog import CHECKPOINT, Catalog, Checkpoint, Definition, QueryClaim, TargetVersion
+from kafkalite.sql.catalog import CHECKPOINT, Catalog, Definition, QueryCheckpoint, QueryClaim, TargetVersion
 from kafkalite.sql.changes import refuse_table
 from kafkalite.sql.columns import type_name
 from kafkalite.sql.database import Interruptible, connect
@@ -128,7 +128,7 @@ def committed_offsets(store: Store, definition: Definition) -> list[GroupPartiti
     ]
 
 
-class Run:
+class QueryExecution:
     """Takes a query over from any earlier run, and continues it. A failure is recorded for SHOW QUERIES.
 
     Attributes:
@@ -143,7 +143,7 @@ class Run:
         self.counts: Counter[str] = Counter()
         self._claim = QueryClaim(store, definition.name)
         """Makes this run's transactions. It fences earlier runs, and a later claim fences it."""
-        self._checkpoint: Checkpoint | None = None
+        self._checkpoint: QueryCheckpoint | None = None
         """The checkpoint that was last loaded or committed."""
         self._state: RawTopic | None = None
 
@@ -196,7 +196,7 @@ class Run:
                 "DROP the query, and create it again"
             )
         else:
-            checkpoint = Checkpoint("", definition.revision, definition.types)
+            checkpoint = QueryCheckpoint("", definition.revision, definition.types)
         self._checkpoint = checkpoint
 
         self._state = catalog.open_or_create(store, definition.state_topic, **STATE_SETTINGS)
@@ -230,7 +230,7 @@ class Run:
             self._process(pipeline.refresh(), is_atomic=True)
         self._process(pipeline.steps(waits=False))
 
-    def _positions(self, checkpoint: Checkpoint, committed: Sequence[GroupPartition]) -> dict[int, int]:
+    def _positions(self, checkpoint: QueryCheckpoint, committed: Sequence[GroupPartition]) -> dict[int, int]:
         """Return where to continue. The group's offsets count, because a user can move them."""
         plan = self._compiled.plan
         name = self._definition.name
@@ -358,7 +358,7 @@ class Run:
         event_time = pipeline.event_time
 
         # An earlier error remains visible until the query has read a record, or has none left to read.
-        checkpoint = Checkpoint(
+        checkpoint = QueryCheckpoint(
             source.topic_id,
             definition.revision,
             pipeline.types,
@@ -437,7 +437,7 @@ class Insertion:
 
     def rows(self) -> Iterator[tuple[int, ...]]:
         """Yield the progress of this run, at its start and after each commit."""
-        with Run(self._store, self._definition, self._handles) as run:
+        with QueryExecution(self._store, self._definition, self._handles) as run:
             while True:
                 progress = run.counts.copy()
                 progress["lag"] = run.lag

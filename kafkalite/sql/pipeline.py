@@ -34,7 +34,7 @@ from kafkalite.runtime.log import log as get_logger
 from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Interruptible
-from kafkalite.sql.inputs import POSITION, Input, JoinedTable, record_name
+from kafkalite.sql.inputs import RECORD_ID, Input, JoinedTable, record_name
 from kafkalite.sql.ksql import PSEUDOCOLUMNS
 from kafkalite.sql.output import Output, RecordOutput, Rows
 from kafkalite.sql.plan import Plan
@@ -213,7 +213,7 @@ class Pipeline:
             node = self.aggregation.result
             ids = ['"#id"']
         else:
-            ids = [f"{quoted(plan.alias)}.{name}" for name in POSITION]
+            ids = [f"{quoted(plan.alias)}.{name}" for name in RECORD_ID]
         id_items = [expression(database, text) for text in ids]
         self._query = self._output.bind(database, node, id_items, self.aggregation)
         database.sql(self._query)  # raises if it is invalid

@@ -12,7 +12,7 @@ from kafkalite.formats.tables.declared import TOPIC
 from kafkalite.runtime.log import ERROR, Outage
 from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
 from kafkalite.sql.commands import lag_of
-from kafkalite.sql.persistent import Run
+from kafkalite.sql.persistent import QueryExecution
 from kafkalite.sql.pipeline import log
 from kafkalite.sql.topics import AnyTopic
 
@@ -84,7 +84,7 @@ class QueryRunner:
         errors = []
         for definition in _in_order(list(Catalog(self._store).queries.values())):
             try:
-                with Run(self._store, definition, self._handles) as run:
+                with QueryExecution(self._store, definition, self._handles) as run:
                     log.info("running the query %r", definition.name)
                     while run.lag and not self._is_stopped:
                         run.step()
@@ -177,7 +177,7 @@ class _Worker:
 
     def _run(self) -> None:
         """Take the query over, and process records until it is stopped or raises."""
-        with Run(self._store, self.definition, self._handles) as run:
+        with QueryExecution(self._store, self.definition, self._handles) as run:
             if not self._failures:
                 log.info("running the query %r", self.definition.name)
             while not self.stopping.is_set():

@@ -14,7 +14,7 @@ The roster lets pools tell these apart without a scan:
 1. A pool that runs a schedule's queue, but does not have the schedule, marks it as *absent* and takes it off the
    roster. It does so when it starts, and whenever no other pool has handled a due time.
 2. A running pool that has the schedule undoes this. So pools with different code can run side by side.
-3. A starting pool that has the schedule undoes it too. But if the schedule has been both absent and overdue for longer
+3. A starting pool that has the schedule undoes it too. But if the schedule has been both absent and due for longer
    than a restart takes, it had been removed, and starts from now.
 """
 
@@ -254,7 +254,7 @@ def _read_roster(task_store: TaskStore, tx: Transaction) -> list[RosterEntry]:
     return task_store.topics.entry(ROSTER_KEY, list[RosterEntry], tx) or []
 
 
-def _mark_absent(task_store: TaskStore, entry: RosterEntry, tx: Transaction, *, only_if_overdue: bool) -> None:
+def _mark_absent(task_store: TaskStore, entry: RosterEntry, tx: Transaction, *, only_if_due: bool) -> None:
     """Take another pool's schedule off the roster, and record the time in its progress."""
     key = _progress_key(entry.name)
     progress = task_store.topics.entry(key, Progress, tx)
@@ -264,7 +264,7 @@ def _mark_absent(task_store: TaskStore, entry: RosterEntry, tx: Transaction, *, 
         # An entry or a progress that makes no sense needs no mark, because such a schedule starts from now anyway.
         with suppress(ConfigError, LookupError, OverflowError, ValueError, StopIteration):
             timetable = Timetable(entry.expression, entry.timezone)
-            if only_if_overdue and timetable.next_due(progress) > time:
+            if only_if_due and timetable.next_due(progress) > time:
                 return
             progress.absent_since.setdefault(timetable.key, time)
         task_store.topics.set_entry(tx, key, progress)
@@ -336,7 +336,7 @@ class Scheduler:
         for entry in roster - self._own_entries:
             # A pool for other queues may just not import the task, so it says nothing about the schedule.
             if self._queues is None or entry.queue_name in self._queues:
-                mark = partial(_mark_absent, self._task_store, entry, only_if_overdue=self._has_checked_roster)
+                mark = partial(_mark_absent, self._task_store, entry, only_if_due=self._has_checked_roster)
                 self._task_store.atomically(mark)
         self._has_checked_roster = True
 

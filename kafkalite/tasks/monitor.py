@@ -169,8 +169,8 @@ class Monitor:
             self._tasks.save(task, replace(task.state, has_lease=False))
 
     def _maintain(self) -> None:
-        """Remove the idle slots. Once a `RENEWAL_PERIOD`, renew the settings."""
-        running.remove_idle_slots(self._tasks.topics)
+        """Remove the idle running keys. Once a `RENEWAL_PERIOD`, renew the settings."""
+        running.remove_idle_keys(self._tasks.topics)
 
         if self._next_review.passed():
             self._next_review = Deadline(retention.RENEWAL_PERIOD.total_seconds())

@@ -37,7 +37,7 @@ from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
 from kafkalite.tasks import counting, retention, unique_keys
 from kafkalite.tasks.participant import TaskParticipant
-from kafkalite.tasks.running import Slots, running_tasks
+from kafkalite.tasks.running import RunningKeys, running_tasks
 from kafkalite.tasks.state import NULL, Status, TaskState, canceled, decode, encode, now, seconds_until_due
 from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
 from kafkalite.tasks.waiting import Waiters
@@ -90,7 +90,7 @@ class TaskStore:
         self.topics = TaskTopics(store, prefix, result_ttl)
         self.threads = Threads()
         self.free_space = FREE_SPACE
-        self._slots = Slots()
+        self._running_keys = RunningKeys()
         self._waiters = Waiters(self.topics, is_remote=self.is_remote)
 
     @cached_property
@@ -319,7 +319,7 @@ class TaskStore:
         with self.transaction(uses_reserve=state.is_canceled) as tx:
             if state.status == "RUNNING" and task.state.status == "READY":
                 unique_keys.acquire(self.topics, tx, state)
-                tx.send(self.topics.running, key_of(state.id), key=self._slots.reserve(state.id), partition=0)
+                tx.send(self.topics.running, key_of(state.id), key=self._running_keys.reserve(state.id), partition=0)
             if interrupts_worker:
                 self.topics.set_entry(tx, INTERRUPTIONS, secrets.token_hex(8))
             delivery = self.save_in(tx, task, state)
@@ -336,8 +336,8 @@ class TaskStore:
         key = key_of(state.id)
         if task.state.status == "READY" and state.status == "RUNNING":
             state_record = (topics.states, key, encode(state), task.offset)
-            slot_record = (topics.running, self._slots.reserve(state.id), key, None)
-            return state_record, slot_record
+            running_record = (topics.running, self._running_keys.reserve(state.id), key, None)
+            return state_record, running_record
         if task.state.status == "RUNNING" and state.status == "SUCCESSFUL":
             tombstone = (topics.states, key, None, task.offset)
             result_record = (topics.results["SUCCESSFUL"], key, encode(state), None)
@@ -347,7 +347,7 @@ class TaskStore:
     def clean_up_after(self, state: TaskState) -> None:
         """Free what a task no longer needs, now that this state is stored."""
         if state.status != "RUNNING":
-            self._slots.release(state.id)
+            self._running_keys.release(state.id)
         if state.is_finished:
             unique_keys.release(self.topics, state)
 

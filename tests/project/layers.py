@@ -323,7 +323,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks", "api.framework"): "the internal interface to transactions (decision 17)",
     ("tasks", "aio.framework"): "the same for asyncio",
     ("contrib.django.on_commit", "api.framework"): "refuses a task that would survive the abort of a transaction",
-    ("tasks", "system.lifecycle"): "a forked child forgets the slots, waiters and pools of its parent",
+    ("tasks", "system.lifecycle"): "a forked child forgets the running keys, waiters and pools of its parent",
     ("tasks", "workers.framework"): "the internal interface to pools (decision 17)",
     ("tasks", "system.clock"): "due times follow the store's clock, which tests replace",
     ("tasks", "system.init_process"): "a pool may be PID 1",

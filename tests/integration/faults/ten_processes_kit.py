@@ -63,21 +63,21 @@ class Crowd:
         end = time.monotonic() + seconds
         try:
             while time.monotonic() < end or min(self.statistics.kills, self.statistics.stops) < min_signals:
-                for slot in range(CLIENTS):
-                    self._tend(slot)
+                for cell in range(CLIENTS):
+                    self._tend(cell)
                 self._disturb()
                 self._watch()
                 time.sleep(TICK_S)
         finally:
-            self.statistics.operations = sum(self._board[slot] for slot in range(CLIENTS))
+            self.statistics.operations = sum(self._board[cell] for cell in range(CLIENTS))
             for child in self._children.values():
                 child.close()
 
-    def _tend(self, slot: int) -> None:
+    def _tend(self, cell: int) -> None:
         """See to it that somebody lives there, and does not stand still for too long."""
-        child = self._children.get(slot)
+        child = self._children.get(cell)
         if child is not None and child.is_running():
-            if self._stopped.get(slot, 0.0) < time.monotonic():
+            if self._stopped.get(cell, 0.0) < time.monotonic():
                 child.resume()  # who stopped at a step as well
             return
 
@@ -86,7 +86,7 @@ class Crowd:
 
         self.statistics.processes += 1
         born = self.statistics.processes
-        self._children[slot] = Forked(
+        self._children[cell] = Forked(
             live,
             self._kind,
             self._path,
@@ -94,7 +94,7 @@ class Crowd:
             born,
             self._seed << 32 | born,
             self._board,
-            slot,
+            cell,
             self._pause_s,
         )
 
@@ -110,9 +110,9 @@ class Crowd:
 
     def _disturb(self) -> None:
         """Kill one in six ticks, stop another in six, whoever it is."""
-        slot = self._random.randrange(CLIENTS)
+        cell = self._random.randrange(CLIENTS)
         what = self._random.random()
-        child = self._children[slot]
+        child = self._children[cell]
         if not child.is_running():
             return
         if what < 1 / 6:
@@ -123,10 +123,10 @@ class Crowd:
             self.statistics.stops += 1
             LEDGER.fault("any", f"{self._seed} {self.statistics.stops}", "SIGSTOP")
             child.signal(signal.SIGSTOP)
-            self._stopped[slot] = time.monotonic() + self._random.uniform(0, MAX_STOP_S)
+            self._stopped[cell] = time.monotonic() + self._random.uniform(0, MAX_STOP_S)
 
     def _watch(self) -> None:
-        operations = sum(self._board[slot] for slot in range(CLIENTS))
+        operations = sum(self._board[cell] for cell in range(CLIENTS))
         seen, since = self._progress
         if operations != seen:
             self._progress = (operations, time.monotonic())

@@ -49,32 +49,32 @@ class Hunt:
 
     def run(self, rounds: Iterable[int]) -> int:
         """Kill one writer in each round. Return the number of rounds."""
-        victims = {slot: self._new(slot) for slot in range(WRITERS)}
+        victims = {cell: self._new(cell) for cell in range(WRITERS)}
         killed = 0
-        for _, slot in zip(rounds, self._due_slots(victims), strict=False):
-            victims[slot].child.kill()
-            victims[slot].child.close()  # or each later child inherits its descriptors
+        for _, cell in zip(rounds, self._due_cells(victims), strict=False):
+            victims[cell].child.kill()
+            victims[cell].child.close()  # or each later child inherits its descriptors
             killed += 1
-            victims[slot] = self._new(slot)
+            victims[cell] = self._new(cell)
 
         for victim in victims.values():
             victim.child.kill()
         return killed
 
-    def _due_slots(self, victims: dict[int, Victim]) -> Iterator[int]:
+    def _due_cells(self, victims: dict[int, Victim]) -> Iterator[int]:
         while True:
             time.sleep(0.001)
             self._watch()
-            for slot, victim in victims.items():
-                if victim.is_due(self._board[slot]):
-                    yield slot
+            for cell, victim in victims.items():
+                if victim.is_due(self._board[cell]):
+                    yield cell
 
-    def _new(self, slot: int) -> Victim:
+    def _new(self, cell: int) -> Victim:
         """One in three is killed at any moment, its opening included, the others once they have committed."""
-        self._board[slot] = 0
+        self._board[cell] = 0
         self._born += 1
         acks = self._directory / f"acks-{self._born}"
-        child = self._fork(history.write_for_ever, self._path, self._born, acks, self._board, slot, self._seed)
+        child = self._fork(history.write_for_ever, self._path, self._born, acks, self._board, cell, self._seed)
         if self._random.random() < 1 / 3:
             return Victim(child, self._random.uniform(0, 0.03), 0)
         return Victim(child, self._random.uniform(0, 0.02), self._random.randint(1, 10))

@@ -19,7 +19,7 @@ import pyarrow as pa
 
 import kafkalite
 from kafkalite.sql.catalog import Catalog
-from kafkalite.sql.persistent import Run
+from kafkalite.sql.persistent import QueryExecution
 
 START_MS = 1_700_000_000_000
 TYPES = {"k": "VARCHAR", "i": "BIGINT", "f": "DOUBLE", "w": "DOUBLE", "z": "VARCHAR", "c": "VARCHAR", "b": "BOOLEAN"}
@@ -274,7 +274,7 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
 
     for rounds_left in reversed(range(4)):
         case.append(chance.randrange(14))
-        with Run(store, definition, ()) as run:
+        with QueryExecution(store, definition, ()) as run:
             for _ in range(chance.randrange(5) if rounds_left else 1000):
                 if run.lag:
                     run.step()

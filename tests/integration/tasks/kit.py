@@ -96,7 +96,7 @@ def was_canceled_while_running(state: TaskState) -> bool:
 
 
 def check_counts(tasks: TaskStore) -> None:
-    """Compare `counts` and the slots of running tasks with the tasks themselves. No pool may be changing them."""
+    """Compare `counts` and the running keys with the tasks themselves. No pool may be changing them."""
     counted = Counter(tasks.counts())
     listed = Counter(state.status for state in tasks.find())
     assert counted == listed, f"counts() returns {counted}, but find() has {listed}"

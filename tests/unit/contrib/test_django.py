@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 import kafkalite
 from kafkalite.errors import ClosedError, RecordTooLargeError, StoreBusyError, TransactionStateError
-from kafkalite.tasks.running import remove_idle_slots
+from kafkalite.tasks.running import remove_idle_keys
 from tests.kit.manual_clock import ManualClock
 from tests.kit.table import check_each
 from tests.unit.contrib.django_kit import APPS, BACKEND, compat, configured, errors_of, site, tasks_setting
@@ -279,7 +279,7 @@ def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manu
         assert [backend.get_result(result.id) for result in waiting] == waiting
         manual_clock.advance(2 * 3600)
         assert [finished(backend, result).status for result in waiting] == ["SUCCESSFUL"] * 2
-        remove_idle_slots(backend.task_store.topics)  # A pool does this every minute.
+        remove_idle_keys(backend.task_store.topics)  # A pool does this every minute.
         manual_clock.advance(2 * 3600)
         store.compact()
         remaining_keys = [record.key for name in store.topics() for record in store.topic(name).read()]

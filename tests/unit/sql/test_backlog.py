@@ -6,7 +6,7 @@ pytest.importorskip("duckdb")
 
 from kafkalite.formats.tables import chunk
 from kafkalite.sql.catalog import Catalog, read_latest
-from kafkalite.sql.persistent import Run
+from kafkalite.sql.persistent import QueryExecution
 from tests.conftest import OpenStore
 
 
@@ -20,7 +20,7 @@ def test_a_sparse_partition_does_not_run_ahead(open_store: OpenStore, monkeypatc
             topic.append(b"{}", partition=partition, timestamp_ms=second * 1000)
     store.sql("CREATE TABLE c AS SELECT count(*) AS n FROM t WINDOW TUMBLING (SIZE 1 SECOND) EMIT FINAL")
     definition = Catalog(store).queries["c"]
-    with Run(store, definition, ()) as run:
+    with QueryExecution(store, definition, ()) as run:
         while run.lag:
             run.step()
             assert len(read_latest(store, definition.state_topic)) <= 3  # two windows and the checkpoint

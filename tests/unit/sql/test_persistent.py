@@ -15,7 +15,7 @@ pytest.importorskip("duckdb")
 
 from kafkalite.errors import ConfigError, QueryError, UnsupportedError
 from kafkalite.sql.catalog import Catalog, last_checkpoint, read_latest
-from kafkalite.sql.persistent import Run
+from kafkalite.sql.persistent import QueryExecution
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.window import EventTime, Window
 from tests.kit.stalls import stalled_flushes
@@ -368,14 +368,18 @@ def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
     add(store, 1)
     store.sql(f"CREATE {TOTALS}")
     stall = contextlib.ExitStack()
-    with stall, pytest.raises(kafkalite.OutcomeUnknownError), Run(store, Catalog(store).queries["totals"], ()) as query:  # noqa: PT012
+    with (
+        stall,
+        pytest.raises(kafkalite.OutcomeUnknownError),
+        QueryExecution(store, Catalog(store).queries["totals"], ()) as query,
+    ):  # noqa: PT012
         while query.lag:
             query.step()
         add(store, 2)
         stall.enter_context(stalled_flushes())
         query.step()
     with stalled_flushes(), pytest.raises(kafkalite.OutcomeUnknownError) as _keeps_the_claim_alive:
-        Run(store, Catalog(store).queries["totals"], ())
+        QueryExecution(store, Catalog(store).queries["totals"], ())
     add(store, 4)
     assert run(store)["totals"]["read"] == 3
     assert [row["total"] for row in values(store, "totals")] == [1, 3, 7]

@@ -14,7 +14,7 @@ pytest.importorskip("duckdb")
 from kafkalite.errors import OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.tables import chunk
 from kafkalite.local.groups.admin import read_offsets
-from kafkalite.sql.persistent import Run
+from kafkalite.sql.persistent import QueryExecution
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.topics import SourceTopic
 from tests.conftest import OpenStore
@@ -46,7 +46,7 @@ def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkey
     next(running), next(running)
     (name,) = [group.group_id for group in store.admin.groups()]
     (before,) = read_offsets(engine_of(store), name).values()
-    commit = Run._commit
+    commit = QueryExecution._commit
 
     def late(*arguments: Any) -> None:
         store.delete_topic("t")
@@ -54,7 +54,7 @@ def test_the_commit_for_a_replaced_log_is_refused(store: kafkalite.Store, monkey
         commit(*arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Run, "_commit", late)
+        patch.setattr(QueryExecution, "_commit", late)
         with pytest.raises(UnknownTopicError):
             next(running)
     assert {committed.metadata for committed in read_offsets(engine_of(store), name).values()} <= {before.metadata}

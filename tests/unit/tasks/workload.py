@@ -161,4 +161,4 @@ class Workload:
         self.app.store.compact()
 
         topics = self.app.task_store.topics
-        running.remove_idle_slots(topics)
+        running.remove_idle_keys(topics)
