@@ -9,6 +9,25 @@
     restore("s3://bucket/shop", "restored.klite")
 
 Credentials come from the provider's usual environment variables, such as `AWS_ACCESS_KEY_ID`.
+
+Modules:
+
+    archive    the names and the format of a backup's objects
+    bucket     reads and writes objects
+    shipper    decides what to upload next, and uploads it
+    uploader   `Uploader`, which does that periodically
+    restoring  `restore`
+
+Terms:
+
+    *backup log*         The numbered sequence of objects with the journal's bytes, which all uploaders of a URL share.
+    *backup snapshot*    The whole journal as of one moment, in objects of its own.
+    *backup generation*  A backup snapshot, and the backup log from that moment on.
+    *fencing token*      A store's era divided by `RESTORE_ERAS`. A restored store gets a higher one, so that the
+                         original cannot take the backup back.
+
+Within this package, the first three go without the word "backup". Journal, segment, chain, era, durable and retain are
+terms of `storage`, and position is from `formats`.
 """
 
 from kafkalite.backup.restoring import restore

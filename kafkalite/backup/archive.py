@@ -9,13 +9,9 @@
 
 Only numbers order the objects. Their times serve to choose one for a restore, and to expire them.
 
-A generation is a snapshot and all log objects after its beginning. Objects are written with put-if-absent, so two
-uploaders collide at the next number of the log. A periodic snapshot leaves the log's chain intact, and the log keeps
-growing while it is uploaded. If the store does not continue the chain, the beginning has no `start`, and no journal
-bytes follow it until its snapshot is complete.
-
-An era is a store's leader epoch, which also rises when it recovers from a power failure. Its fencing token is the era
-divided by `RESTORE_ERAS`. A restored store gets a higher token, so that the original cannot take the backup back.
+Objects are written with put-if-absent, so two uploaders collide at the next number of the log. A periodic snapshot
+leaves the log's chain intact, and the log keeps growing while it is uploaded. If the store does not continue the chain,
+the beginning has no `start`, and no journal bytes follow it until its snapshot is complete.
 
 An object is b"klbackup", the format version (2 bytes), the XXH3 of the rest (8), and the fields of `Entry` as a msgpack
 array, compressed with zstd. Anyone who can write to the bucket can compute a checksum, so the fields are validated.

@@ -1,8 +1,7 @@
 """Restore: build a store from the newest snapshot that is old enough, and the log after it.
 
-The log is the backup's numbered sequence of uploaded journal bytes. A generation is a snapshot and the log after its
-beginning. A restore claims a fencing token, a number that ranks the new store above the one that was backed up, and
-starts the store in an era (leader epoch) derived from it. `archive` has the layout of the objects.
+A restore takes a new fencing token, and starts the store in an era that is derived from it. `archive` has the layout of
+the objects.
 """
 
 import contextlib

@@ -1,9 +1,8 @@
 """The steps of an uploader: what to upload next, and what the store must keep for it. `archive` has the layout.
 
-The log is the bucket's numbered sequence of journal bytes, and its head is its last object. A generation is a snapshot
-and the log after its beginning. A store's fencing token is its era (leader epoch) divided by `RESTORE_ERAS`: a restored
-store has a higher one than the original, and so takes over the URL. If the log has advanced since the restore, the
-original is evidently still in use, so that needs `Policy.take_over`.
+The *head* is the last object of the backup log. A restored store has a higher fencing token than the original, and so
+takes over the URL. If the log has advanced since the restore, the original is evidently still in use, so that needs
+`Policy.take_over`.
 
 `Shipper.step` can fail, or the process can be killed, at any request. The next step continues from what is known to
 be stored. The next process reads that from the bucket. A put that timed out may still land after that, but only at

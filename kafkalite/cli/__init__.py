@@ -1,7 +1,30 @@
-"""The command line. `app` has the root command and the command table; each command has its own module.
+"""The command line.
 
-`options` and `output` handle arguments and printing for all commands. `position` and `record_format` parse positions
-and record formats.
+Modules:
+
+    app             the root command, the table of commands, and exit statuses
+    commands/       one module for each command
+    sql_shell/      the parts of `kafkalite sql`
+
+    command         finds the store among the arguments
+    options         shared options, and opening the store
+    backup_options  the options of a continuous backup
+    position        parses where a read starts or ends
+    configuration   options from a file and from the environment
+    service         what the long-running commands share
+
+    output          prints tables, JSON and messages
+    progress_bar    shows the progress of a long call
+    record_format   the format strings of `consume` and `produce`
+    decoding        converts between keys or values and their text
+    table_files     reads CSV and Parquet files
+
+    counts          counts the records of topics
+    disk_report     shows disk usage
+    journal_walk    reads the journal without the index
+
+Journal, segment, region, frame, chain and era are terms of `storage`. Log is from `backend`, and dead letter from
+`formats`.
 """
 
 from kafkalite.cli.app import cli

@@ -4,9 +4,6 @@ Frames are read in journal order. After a frame that fails verification, the wal
 reports the bytes in between as `JournalDamage`. A segment ends where its successor says. Frames after that end were not
 accepted by recovery, and are not read. The last frame of the last segment is followed by free space, and possibly by an
 unfinished write. If the cleaner frees a segment meanwhile, the walk finds its live batches in later segments.
-
-A *frame* holds one record batch. Its *chain* is a checksum that also covers the frames before it. A region is the
-space of a segment on disk, whether or not it has a valid header.
 """
 
 import contextlib

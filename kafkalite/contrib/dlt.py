@@ -1,6 +1,6 @@
 """A source and a destination for the `dlt` package. They need the extra `dlt`.
 
-dlt extracts rows into the files of a *load* in its local folder, with the state that says where to continue. If
+dlt keeps a load in its local folder, with the state that says where to continue. If
 that folder is lost, the next load extracts other rows, or the same ones in another order, and a topic cannot take back
 what the lost load has appended. So the destination appends nothing to a table's topic until the store has all rows:
 
@@ -9,8 +9,8 @@ what the lost load has appended. So the destination appends nothing to a table's
     3. seal      dlt's state and schema are stored. Until now, the next load would have discarded the batches.
     4. publish   Each batch is appended to its topic. Any run finishes this before it gets the state.
 
-Each commit also writes the load marker, and fails if that has changed. The compacted topic `dlt.pipelines` has three
-keys for each pipeline: `<dataset>/<pipeline>/marker`, `…/state` and `…/schema`.
+Each commit also writes the *load marker*, which has the load's progress, and fails if that has changed. The compacted
+topic `dlt.pipelines` has three keys for each pipeline: `<dataset>/<pipeline>/marker`, `…/state` and `…/schema`.
 """
 
 import re

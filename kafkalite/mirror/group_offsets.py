@@ -6,9 +6,6 @@ the meantime. The offsets in a combined topic are not mirrored: a group would sk
 
 A share group's start offset is that of its first unfinished record. The rest of its state is not mirrored, so the
 records after that offset are delivered in the target even if they are finished in the source.
-
-A topic is *combined* if its target topic has other sources or fewer partitions, so that several partitions may share
-one.
 """
 
 from collections.abc import Iterable, Mapping

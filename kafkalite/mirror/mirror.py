@@ -3,9 +3,7 @@
 A `MirrorSession` has both stores open. It can be killed at any moment, so there is only one recovery path: after a
 transient error, such as a full disk or an unreachable broker, the mirror closes the session and starts a new one.
 
-A *copy* is the target's topic that receives a source topic's records, and a `Route` names both. The *progress* says how
-far each partition is copied. A session first *claims* its transactional id, which fences any earlier session.
-*Omissions* are what the source has and the mirror does not copy.
+A session first claims its transactional id, which fences any earlier session.
 """
 
 import os

@@ -1,6 +1,5 @@
 """MirroredTopic: a topic, its target topic, and the progress of each partition.
 
-A *route* is a topic of one source together with its *copy*, the topic in the target that receives its records.
 `MirroredTopic` creates the target topic, and `resume` checks whether an existing one can be continued:
 
     the target topic                    what happens
@@ -9,7 +8,7 @@ A *route* is a topic of one source together with its *copy*, the topic in the ta
     has progress of other routes only   this source joins them, unless it is one of them under another name
     has records, and no progress        `TopicSettingsError`: it could get duplicates
 
-A partition of the target topic that receives several source partitions is *combined*. No offset in it corresponds to a
+No offset in a combined topic corresponds to a
 group's offset in one source, and compaction would let one source delete the records of another.
 
 An offset is valid only in the log that it came from. Each read of the source checks that the log is still the same,

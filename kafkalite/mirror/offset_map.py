@@ -1,7 +1,7 @@
 """Maps the offsets of a source partition to those of its target topic.
 
 Copied records keep their order, but not always their offsets: a compacted source has gaps, and each transaction marker
-takes an offset. The map is a list of stretches. Within a stretch, offsets are consecutive in both partitions:
+takes an offset. The map is a list of stretches:
 
     source   0 1 2 3 4     7 8 9         stretches  (0, 0, 5), (7, 6, 3)
     target   0 1 2 3 4 (5) 6 7 8

@@ -1,4 +1,12 @@
-"""The hooks for PyInstaller, which finds them through an entry point in `pyproject.toml`."""
+"""The hooks for PyInstaller, which finds them through an entry point in `pyproject.toml`.
+
+Modules:
+
+    hook-kafkalite  adds the modules and files that PyInstaller cannot find
+    rthooks/        diverts helpers before the application starts
+
+Helper is a term of `runtime`.
+"""
 
 
 def hook_directories() -> list[str]:

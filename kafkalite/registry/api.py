@@ -1,8 +1,6 @@
 """The handlers of Confluent's REST API. Each is a pure function from the state to a response and new records.
 
-A *subject* is a name with a list of schema *versions*. Its *level* is the compatibility that a new version must have,
-and its *mode* says whether it may be changed. A deletion is first *soft*, which only hides a version, and may then be
-made permanent. A *visible* version is one that is not deleted. `fields` are a schema with its type and references.
+`fields` are a schema with its type and references.
 """
 
 import re

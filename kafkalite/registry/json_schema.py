@@ -7,8 +7,8 @@ the types. What cannot be proved is reported as a difference, with the constrain
 The *goal* is the reader's constraint that is being proved. A *choice* is an `anyOf` or a `oneOf`. A *problem* is the
 text that says why a proof failed: a path in the schema, a colon, and a reason. It is None if the proof succeeded.
 
-Schemas may be recursive, so a lemma is assumed while it is being proved. That is sound, because a lemma can recur only
-for a part of the document.
+Schemas may be recursive, so a *lemma*, a statement about subschemas, is assumed while it is being proved. That is
+sound, because a lemma can recur only for a part of the document.
 """
 
 import math

@@ -1,13 +1,57 @@
 """SQL over topics, on DuckDB. `Store.sql` runs statements, and `QueryRunner` runs a store's persistent queries.
 
-    statement  →  query       a plain query: DuckDB scans each topic as a `table`
-               →  changes     SELECT … EMIT CHANGES for a caller
-               →  commands    CREATE, INSERT INTO, DROP and SHOW QUERIES, which use the `catalog`
+    This package needs the extra `sql`.
 
-A streaming query is a `plan`, which a `pipeline` runs chunk by chunk. `persistent` commits its `output` and its `state`
-exactly once, and `runner` does that for all queries.
+Modules:
 
-This package needs the extra `sql`.
+    statement    parses the statements that DuckDB does not know
+    syntax       parses and rewrites a SELECT
+    ksql         the expressions of ksqlDB that DuckDB lacks
+    topics       finds and opens the topics of a query
+    columns      checks how a query uses their columns
+    database     a private DuckDB database
+
+    query        a SELECT without EMIT
+    table        presents a topic to DuckDB
+    stored       scans a topic, and skips what a condition excludes
+    chunks       builds chunks from single records
+
+    plan         what a streaming query does
+    pipeline     runs it, one chunk at a time
+    stream       follows its source
+    inputs       its topics, as views in the database
+    aggregation  GROUP BY
+    window       windows and event time
+    state        what it remembers between chunks
+    output       turns its changes into rows or records
+    changes      runs it for a caller
+
+    commands     CREATE, INSERT INTO, DROP and SHOW QUERIES
+    catalog      what the store keeps about persistent queries
+    persistent   executes one of them, with exactly-once results
+    runner       executes all of them, as a service
+
+Terms:
+
+    *metadata column*   A column that every topic has, such as `_offset`.
+    *bind*              To have DuckDB check a query against the current columns of its topics.
+    *provisional*       Said of a topic that has no value yet from which to infer columns.
+    *table*             A compacted topic, read as the last record of each key.
+    *stream*            Any other topic.
+    *streaming query*   A query that follows a topic, and emits the changes of its result.
+    *source*            The topic that it follows.
+    *retract*           To take back a result that was emitted.
+    *window*            An interval of timestamps whose records are aggregated together.
+    *stream time*       The greatest timestamp that was read from a partition.
+    *watermark*         The time that closes windows: the least stream time of the partitions that have unread records,
+                        or the greatest of all when none has.
+    *persistent query*  A streaming query that is kept in the store, and writes to a topic.
+    *revision*          A number that increases when CREATE OR REPLACE changes a persistent query.
+    *state topic*       The compacted topic with a persistent query's state.
+    *query checkpoint*  The record there with the offsets, column types and counts that belong to that state.
+
+Chunk is a term of `storage`; here, it consists of the records that a query processes at once. Column, widen and dead
+letter are from `formats`, and claim is from `backend`.
 """
 
 from kafkalite.runtime.extras import Extra

@@ -12,8 +12,6 @@ These are merged into the groups' state, and the second statement computes the r
 
 The state holds each value as text, so it stays valid when a column widens. Sums are added as exact decimals.
 Subtracting a row of a table therefore leaves no rounding error behind, however large its value was.
-
-A *chunk* is the records that the query processes at once. A *table* is a compacted topic.
 """
 
 import json

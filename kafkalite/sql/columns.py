@@ -7,8 +7,7 @@ DuckDB would run these queries, with a result that the user does not expect:
     SELECT max(item->>'price') … if `price` is a decimal
     SELECT max(item.count) …    if `item` is JSON and not a struct, so that its parts are text with quotes
 
-A topic's `Layout` maps the *fields* of its values to columns. The *metadata columns*, such as `_offset`, are those that
-every topic has. `fold` makes names equal that SQL does not tell apart.
+A topic's `Layout` maps the fields of its values to columns. `fold` makes names equal that SQL does not tell apart.
 """
 
 import re

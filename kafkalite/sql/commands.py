@@ -1,6 +1,6 @@
 """CREATE, INSERT INTO, DROP and SHOW QUERIES: the statements that read or change the `catalog`.
 
-A *persistent query* is stored in the catalog as a `Definition`, and a *runner* executes it. Its `sources[0]` is the
+A persistent query is stored as a `Definition`. Its `sources[0]` is the
 topic that it follows, and the other sources are joined tables. A `QueryClaim` takes a query over, and fences whoever
 held it before.
 """

@@ -1,10 +1,7 @@
-"""One run of a persistent query: it writes the changes to the target topic exactly once.
+"""One execution of a persistent query: it writes the changes to the target topic exactly once.
 
 Each chunk is one transaction, which commits the results, the dead letters, the changed state and the offsets. A query
 that was killed therefore continues where it stopped. A chunk with many dead letters takes several transactions.
-
-The state is stored in the query's *state topic*, together with a `QueryCheckpoint`: the positions, column types and
-counts that belong to it. A definition's *revision* increases when CREATE OR REPLACE changes the query.
 """
 
 from collections import Counter

@@ -1,9 +1,5 @@
 """Runs a streaming query: chunks of the source go in, and changes of the result come out.
 
-The *source* is the topic that the query follows. It is a *table* if it is compacted, and otherwise a *stream*. The
-query is *bound* once DuckDB has checked it against the current columns of its topics. A topic is *provisional* while it
-has no value from which to infer columns.
-
 The SELECT runs once per chunk. Over a stream and without groups, its rows are the changes. Over a table, the state
 remembers which keys are part of the result, so that an update or a tombstone can take back the old row. `aggregation`
 and `window` explain the rest.

@@ -3,8 +3,7 @@
 The rule: applying the changes that a query has emitted gives the result of the plain query over the records that it has
 read. Whatever cannot keep that rule is refused here, before a record is read.
 
-The *source* is the topic that the query follows. A compacted topic is a *table*, and any other a *stream*. Syntax trees
-are DuckDB's: see `syntax`.
+Syntax trees are DuckDB's: see `syntax`.
 """
 
 import re

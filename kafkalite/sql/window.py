@@ -1,7 +1,6 @@
 """Tumbling and hopping windows, and the event time that closes them.
 
-A partition's *stream time* is the greatest timestamp that was read from it. The *watermark* is the least stream time of
-the partitions that have unread records, or the greatest of all when none has. So a backlog may be read in any order of
+The watermark waits only for partitions with unread records. So a backlog may be read in any order of
 partitions, and an idle partition delays nothing. A window closes when the watermark reaches its end plus the grace
 period.
 

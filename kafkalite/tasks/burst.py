@@ -1,7 +1,4 @@
-"""A burst ends when each task is finished, is scheduled for later, or has been blocked again in this pool.
-
-A task is *blocked* if a worker has found that it cannot run for now, for example because its code is missing.
-"""
+"""A burst ends when each task is finished, is scheduled for later, or has been blocked again in this pool."""
 
 from typing import Final
 

@@ -6,7 +6,7 @@ Most types use the codecs of topics. This module takes an annotation apart only 
     Iterable, Collection, Sequence     an array, which is read as a list
     str | Path, and other unions       the first member that fits. A path is `{"$path": "a.png"}`, to differ from a str
 
-A *strict* codec refuses a value that would not be read back equal, except that a tuple may become a list.
+A *strict codec* refuses a value that would not be read back equal, except that a tuple may become a list.
 """
 
 import dataclasses

@@ -2,8 +2,8 @@
 
 Each duty has a thread of its own, because any call to the store can block for long.
 
-A *job* is a call that a worker has in flight. Its *block* is the part that runs the task's code, and can be canceled.
-The stored entry `INTERRUPTIONS` changes whenever a running task is canceled or taken from its worker.
+A `RunningJob` can be canceled only while it runs the task's own code, which its `block_id` shows. The bookkeeping entry
+`INTERRUPTIONS` changes whenever a running task is canceled or taken from its worker.
 """
 
 import threading

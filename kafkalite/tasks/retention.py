@@ -5,7 +5,7 @@ Applications with the same prefix share their topics, and so their retention. Ea
 apply to have expired.
 
 Large arguments are deleted by scheduled tombstones, which have to move when the retention changes. A pool does that
-while its workers run. The entry `ARGUMENTS_TTL` has the retention for which it was last completed.
+while its workers run. The bookkeeping entry `ARGUMENTS_TTL` has the retention for which it was last completed.
 """
 
 from collections.abc import Callable, Iterable

@@ -11,9 +11,9 @@
     its worker is killed for another task         READY                 nothing
     its worker is killed after SIGTERM            READY                 nothing
     it is found RUNNING: its worker was lost      READY, or FAILED      `max_lost_workers`
-    it is *blocked*: unknown, or in an outage     READY, or FAILED      `max_blocked_time`
+    it is blocked: unknown, or in an outage       READY, or FAILED      `max_blocked_time`
 
-A run that is repeated without counting as a failure or a lost worker is a *rerun*. It is in the state and in the log.
+Each rerun is recorded in the task's state, and is logged.
 
 `handle` returns only when the task is finished. Otherwise it raises `Defer`, so the share group keeps the record. All
 counts are in the task's state, and not in the group: a record that the group discarded would strand its task.

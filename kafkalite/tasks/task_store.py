@@ -10,11 +10,11 @@
 `save` is a compare-and-set on the task's record in `unfinished`. So only a task's current attempt can finish it, and
 not after it was canceled. A queue may deliver a record again, but without a state in `unfinished` nothing runs.
 
-A *plain* task has no delay, no unique key and small arguments. On a local store, its enqueue, its start and its success
+On a local store, a plain task's enqueue, its start and its success
 are two records each, which need no `Transaction`.
 
-A task *stands in* for a new one with the same unique key, which is then not stored. An *alias* is an entry that leads
-from the id of the new task to that of this *holder*.
+If a holder takes the place of a new task, an *alias* leads from the new task's id to the holder's. It is a bookkeeping
+entry.
 """
 
 import heapq

@@ -4,11 +4,11 @@
     PREFIX.unfinished                        the state of each READY or RUNNING task; compacted, so it never expires
     PREFIX.successful, PREFIX.failed         the final states, until retention removes them
     PREFIX.arguments                         those too large to copy with a state, until a scheduled tombstone
-    PREFIX.keys                              *entries*: unique keys, the progress of cron, leases, and the like
+    PREFIX.keys                              the bookkeeping entries
     PREFIX.running                           the ids of the tasks that may be `running`
 
-The key of an entry is a JSON array whose first element is its kind. In the topics above it, the key is the task's id.
-The partition is always 0, so adding partitions does no harm.
+The key of a bookkeeping entry is a JSON array whose first element is its kind. In the topics above it, the key is the
+task's id. The partition is always 0, so adding partitions does no harm.
 """
 
 import hashlib
@@ -188,7 +188,7 @@ class TaskTopics:
                     elif record.key not in retried_keys:
                         yield decode(id_of(record), record.value, (status,))
 
-    # Entries
+    # Bookkeeping entries
 
     def entry(self, key: tuple[str, ...], kind: type[T], tx: Transaction | None = None) -> T | None:
         """Look up an entry, as a precondition of a transaction if one is passed. An invalid one counts as absent."""
@@ -201,13 +201,13 @@ class TaskTopics:
             return None
 
     def set_entry(self, tx: Transaction, key: tuple[str, ...], value: object, ttl: timedelta | None = None) -> None:
-        """Store an entry, forever or for a time."""
+        """Store a bookkeeping entry, forever or for a time."""
         tx.send(self.keys, encode(value), key=encode(key), partition=0)
         if ttl is not None:
             tx.send(self.keys, None, key=encode(key), partition=0, delay=ttl)
 
     def delete_entry(self, tx: Transaction, key: tuple[str, ...]) -> None:
-        """Delete an entry."""
+        """Delete a bookkeeping entry."""
         tx.send(self.keys, None, key=encode(key), partition=0)
 
 

@@ -1,6 +1,6 @@
 """Unique keys: a waiting task stands in for new ones with its key, and the tasks of a key run one at a time.
 
-A key's entry lists its *holders*: the ids of its unfinished tasks, in the order in which they run. Usually these are
+A key's bookkeeping entry lists the ids of its holders, in the order in which they run. Usually these are
 one that has started, and one that waits for it.
 
 A task that workers cannot run must neither stand in for others nor delay them. So a new task removes it from the list.

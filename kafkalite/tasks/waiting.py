@@ -1,6 +1,6 @@
 """Sleeps until a task is finished.
 
-On a local store, one waiter *watches* the topics of results, and looks up its task after each of them. That needs no
+On a local store, one waiter watches the topics of results, and looks up its task after each of them. That needs no
 thread and no reader, but every result wakes it. So any other waiters follow their task's key, and share one scan.
 """
 

@@ -1,8 +1,4 @@
-"""`kafkalite info`: a store's layout, size and contents, and the processes that have it open.
-
-The *era* grows with each rebuild after a crash, or in a replicated store with each new leader. It is also the leader
-epoch.
-"""
+"""`kafkalite info`: a store's layout, size and contents, and the processes that have it open."""
 
 import contextlib
 from collections.abc import Sequence

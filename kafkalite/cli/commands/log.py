@@ -2,9 +2,6 @@
 
 It reads only the journal's files, without the index and without locks. So it works on a store that is in use, and on
 one that no longer opens. `dump` prints frames, `verify` only checks them. Both report damage and continue after it.
-
-A frame holds one record batch of a log (a partition), or marks the end of a segment. Its chain is a checksum that also
-covers the frames before it.
 """
 
 from collections.abc import Iterator, Sequence

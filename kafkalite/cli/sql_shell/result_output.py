@@ -3,7 +3,7 @@
 On a terminal, rows that are too wide for a table are printed with one field per line, like psql's expanded display.
 A line never breaks inside a number. In a pipe, a row is always one line.
 
-A streaming query may *retract* a row that it has emitted. That row is then printed with a marker of its deletion.
+A row that a streaming query retracts is printed again, marked as deleted.
 """
 
 import json

@@ -3,21 +3,32 @@
     INSTALLED_APPS = [..., "kafkalite.contrib.django"]
     TASKS = {"default": {"BACKEND": "kafkalite.contrib.django.KafkaliteBackend", "OPTIONS": {"STORE": "jobs.klite"}}}
 
-It is an adapter of `kafkalite.tasks`, which has the states and the retries. From the bottom up:
-
-    startup    sets Django up in a worker
-    compat     Django's task API and its backport, and their objects
-    options    a backend's `OPTIONS`
-    loading    which tasks workers may import
-    schedules  the option `CRON`
-    stores     the open stores of a process, and the temporary ones of tests
-    on_commit  tasks that wait for database transactions
-    testcases  tasks in the transactions of a `TestCase`
-    calling    how a runner calls a task, and sends Django's signals
-    backend    the interface that Django calls
-    worker     the command and its pool
+It is an adapter of `kafkalite.tasks`, which has the states and the retries.
 
 Workers import this package before Django is set up. So it loads the task API, which creates loggers, only on demand.
+
+Modules:
+
+    backend      the interface that Django calls
+    compat       Django's task API and its backport, and their objects
+    options      a backend's `OPTIONS`
+    schedules    the option `CRON`
+    stores       the open stores of a process, and the temporary ones of tests
+    on_commit    tasks that wait for database transactions
+    testcases    tasks in the transactions of a `TestCase`
+
+    worker       the command and its pool
+    apps         the Django application that provides the command
+    management/  where Django finds it
+    startup      sets Django up in a worker
+    loading      which tasks workers may import
+    calling      how a runner calls a task, and sends Django's signals
+
+Terms:
+
+    *pending task*  A task that is enqueued, but is not stored until a database transaction commits.
+
+A backend here is Django's, and not that of `kafkalite.backend`.
 """
 
 from importlib import import_module

@@ -1,6 +1,6 @@
 """Enqueuing on commit: a new task is stored once every database transaction that was open has committed.
 
-Until then the task is *pending*, and only this process knows it. Django reports no rollback, but it drops the
+Only this process knows a pending task. Django reports no rollback, but it drops the
 `on_commit` hooks, and a finalizer notices that.
 """
 
