@@ -535,7 +535,7 @@ class MirrorSession:
             for (topic, _), part in commit.parts.items():
                 destination = topic.destination
                 if destination.is_cluster:
-                    # This raises if the target topic was created again. Kafka would accept the records into the new topic.
+                    # This raises if the target topic was created again. Kafka would accept the records anyway.
                     _ = topic.target.partition_count
 
                 needed = destination.needed_for(part)

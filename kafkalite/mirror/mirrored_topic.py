@@ -47,7 +47,7 @@ MIRRORED_SETTINGS: Final = (
     "delete_retention_ms",
     "key_index",
 )
-"""The settings that a target topic takes from its source. They decide which records it keeps, and cannot refuse old records."""
+"""The settings that a target topic inherits. They decide which records it keeps, and cannot refuse old records."""
 RESTORED: Final = "it was created again, restored from an older backup, or lost records"
 
 
@@ -86,7 +86,7 @@ class MirroredTopic:
         name = self.route.target_topic
         count = self.source.partition_count
 
-        # `TopicSettingsError` means that the target topic has its own partition count, or another mirror has just created it.
+        # `TopicSettingsError` means that it has its own partition count, or another mirror has just created it.
         with suppress(TopicSettingsError):
             try:
                 # An empty topic that was created without a partition count adopts this one.
@@ -116,9 +116,9 @@ class MirroredTopic:
         for route, partitions in routes.items():
             if route.mirror != self.route.mirror and self._has_copied_more(partitions, own):
                 raise TopicSettingsError(
-                    f"the records of topic {self.name!r} were already copied to {route.target_topic!r} by a mirror with "
-                    f"name={route.mirror!r}: keep that name (--name). If the source is a clone, delete the records "
-                    "that it was cloned with"
+                    f"the records of topic {self.name!r} were already copied to {route.target_topic!r} by a mirror "
+                    f"with name={route.mirror!r}: keep that name (--name). If the source is a clone, delete the "
+                    "records that it was cloned with"
                 )
         self.verify(known)
         self._reported_ends = {
@@ -195,7 +195,7 @@ class MirroredTopic:
     # Validating positions
 
     def _conflict(self, partition: int, reason: str, end: int = -1) -> OffsetConflictError:
-        """Return the error for a target topic that cannot be continued. `end` is the source's end offset, or -1 if unknown."""
+        """Return the error for a route that cannot be continued. `end` is the source's end offset, or -1 if unknown."""
         offset = self.partitions[partition].next_offset
         return OffsetConflictError(
             f"the copy of topic {self.name!r} cannot be continued at offset {offset} of partition {partition}: "
@@ -304,14 +304,14 @@ class MirroredTopic:
         """Raise `TopicSettingsError` if the target topic is both combined and compacted."""
         if self.is_combined and "compact" in self.destination.settings["cleanup_policy"]:
             raise TopicSettingsError(
-                f"topic {self.route.target_topic!r} of the target is compacted, and has another source or fewer partitions "
-                f"than {self.name!r}, so compaction would let unrelated records with the same key replace each other: "
-                "give this source its own topic (--prefix, --rename) with enough partitions, exclude the topic, or set "
-                "cleanup_policy=delete there"
+                f"topic {self.route.target_topic!r} of the target is compacted, and has another source or fewer "
+                f"partitions than {self.name!r}, so compaction would let unrelated records with the same key replace "
+                "each other: give this source its own topic (--prefix, --rename) with enough partitions, exclude the "
+                "topic, or set cleanup_policy=delete there"
             )
 
     def _source_settings(self) -> dict[str, Any]:
-        """Return the settings for the target topic. It keeps the records' timestamps, including those of LogAppendTime."""
+        """Return the target topic's settings. It keeps the records' timestamps, including those of LogAppendTime."""
         settings = {}
         for name, value in self.source.settings.items():
             setting = SETTINGS["topic"][name]
@@ -329,8 +329,8 @@ class MirroredTopic:
         changed = {name: value for name, value in desired.items() if current[name] != value}
         if changed and self.has_other_sources:
             raise TopicSettingsError(
-                f"topic {self.route.target_topic!r} of the target has other sources, so it cannot follow the settings of this "
-                f"one ({settings_text(changed)}): omit sync_settings (--sync-settings)"
+                f"topic {self.route.target_topic!r} of the target has other sources, so it cannot follow the settings "
+                f"of this one ({settings_text(changed)}): omit sync_settings (--sync-settings)"
             )
 
         if partitions:

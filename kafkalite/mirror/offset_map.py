@@ -53,7 +53,7 @@ class OffsetTranslator:
             self.stretches.append(stretch)
 
     def find(self, offset: int) -> tuple[int, int]:
-        """Return the nearest mapped source offset at or before `offset`, and the corresponding offset of the target topic.
+        """Return the nearest mapped source offset at or before `offset`, and its offset in the target topic.
 
         An offset before the first stretch maps to the start of that stretch.
         """

@@ -5,12 +5,12 @@ cluster id: `orders/3/orders//iY1wSg…`. So each source of a target topic has i
 
     {"source": "iY1wSg…",             the cluster id of the source
      "topics": ["9f3c…", "04be…"],    the ids of the topic and of its target topic
-     "to": 3,                         the partition of the target topic; it never changes, which keeps the records in order
+     "to": 3,                         the target partition; it never changes, which keeps the records in order
      "next": 1500,                    the next offset to copy
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
      "previous": [1498, 80211377],    the one before it, or null
      "newest": [2, 1357041600000],    the greatest leader epoch and timestamp of the copied records
-     "runs": [[0, 0, 1400], …]}       see `OffsetTranslator`; those of the last transaction may be missing
+     "runs": [[0, 0, 1400], …]}       the stretches; those of the last transaction may be missing
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
 without a value is a barrier: see `read_after_barrier`.
@@ -41,7 +41,7 @@ RawTopic = Topic[bytes, bytes | None]
 
 
 class Route(NamedTuple):
-    """A topic of one source, and its target topic. `mirror` is the mirror's name, which tells clones of a store apart."""
+    """A topic of one source, and its target topic. `mirror` is the name that tells clones of a store apart."""
 
     target_topic: str
     topic: str
@@ -84,7 +84,7 @@ class PartitionProgress:
     def decode(cls, value: bytes) -> Self:
         """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
         fields: dict[str, Any] = json.loads(value)
-        runs = [Stretch(*map(int, run)) for run in fields["runs"]]
+        stretches = [Stretch(*map(int, numbers)) for numbers in fields["runs"]]
         last = fields["last"]
         previous = fields["previous"]
         epoch, timestamp_ms = map(int, fields["newest"])
@@ -94,7 +94,7 @@ class PartitionProgress:
             [source_topic_id, target_topic_id],
             int(fields["to"]),
             int(fields["next"]),
-            OffsetTranslator(runs or [Stretch(0, 0, 0)]),
+            OffsetTranslator(stretches or [Stretch(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
             None if previous is None else (int(previous[0]), int(previous[1])),
             (epoch, timestamp_ms),
@@ -102,7 +102,7 @@ class PartitionProgress:
 
 
 class StoredProgress(NamedTuple):
-    """The latest progress by route and partition, the error for each malformed target topic, and where the read ended."""
+    """The latest progress by route and partition, errors by malformed target topic, and where the read ended."""
 
     progress: dict[Route, dict[int, PartitionProgress]]
     malformed: dict[str, CorruptRecordError]

@@ -434,12 +434,12 @@ class Insertion:
 
     def rows(self) -> Iterator[tuple[int, ...]]:
         """Yield the progress of this run, at its start and after each commit."""
-        with QueryExecution(self._store, self._definition, self._handles) as run:
+        with QueryExecution(self._store, self._definition, self._handles) as execution:
             while True:
-                progress = run.counts.copy()
-                progress["lag"] = run.lag
+                progress = execution.counts.copy()
+                progress["lag"] = execution.lag
                 yield tuple(progress[name] for name in PROGRESS_COLUMNS)
-                while not run.step():
+                while not execution.step():
                     pass
 
     def table(self, table_format: str) -> NoReturn:

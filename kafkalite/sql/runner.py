@@ -84,10 +84,10 @@ class QueryRunner:
         errors = []
         for definition in _in_order(list(Catalog(self._store).queries.values())):
             try:
-                with QueryExecution(self._store, definition, self._handles) as run:
+                with QueryExecution(self._store, definition, self._handles) as execution:
                     log.info("running the query %r", definition.name)
-                    while run.lag and not self._is_stopped:
-                        run.step()
+                    while execution.lag and not self._is_stopped:
+                        execution.step()
             except Exception as error:  # noqa: BLE001  (raised after the other queries have caught up)
                 errors.append(error)
                 if len(errors) > 1:
@@ -177,13 +177,13 @@ class _Worker:
 
     def _run(self) -> None:
         """Take the query over, and process records until it is stopped or raises."""
-        with QueryExecution(self._store, self.definition, self._handles) as run:
+        with QueryExecution(self._store, self.definition, self._handles) as execution:
             if not self._failures:
                 log.info("running the query %r", self.definition.name)
             while not self.stopping.is_set():
-                run.step()
+                execution.step()
                 # Starting does not show that the query has recovered: it may fail at the same record again.
-                if run.counts["read"] or not run.lag:
+                if execution.counts["read"] or not execution.lag:
                     self._failures = 0
                     self.error = None
                     self._outage.end()

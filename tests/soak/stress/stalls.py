@@ -32,7 +32,7 @@ from kafkalite.errors import StoreBusyError
 from kafkalite.mirror import mirror
 from kafkalite.network.client import connection
 from kafkalite.sql.catalog import Catalog
-from kafkalite.sql.persistent import Run
+from kafkalite.sql.persistent import QueryExecution
 from kafkalite.system import disk
 from tests.kit import procs
 from tests.kit.forks import until
@@ -230,7 +230,7 @@ class Stalls:
 
     def _query(self, store: kafkalite.Store, name: str) -> None:
         def run() -> None:
-            with Run(store, Catalog(store).queries[f"{name}_windows"], ()) as query:
+            with QueryExecution(store, Catalog(store).queries[f"{name}_windows"], ()) as query:
                 while self._is_running:
                     query.step()
 

@@ -368,11 +368,11 @@ def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
     add(store, 1)
     store.sql(f"CREATE {TOTALS}")
     stall = contextlib.ExitStack()
-    with (
+    with (  # noqa: PT012
         stall,
         pytest.raises(kafkalite.OutcomeUnknownError),
         QueryExecution(store, Catalog(store).queries["totals"], ()) as query,
-    ):  # noqa: PT012
+    ):
         while query.lag:
             query.step()
         add(store, 2)
