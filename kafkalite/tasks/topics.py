@@ -147,11 +147,11 @@ class TaskTopics:
 
     # States
 
-    def arguments_of(self, state: TaskState) -> bytes | None:
+    def arguments_of(self, state: TaskState, tx: Transaction | None = None) -> bytes | None:
         """Return a task's `[args, kwargs]` as JSON, or None if they have expired."""
         if state.arguments != NULL:
             return bytes(state.arguments)
-        record = self.get(self.arguments, key_of(state.id))
+        record = self.get(self.arguments, key_of(state.id), tx)
         return None if record is None else bytes(record.value)
 
     def unfinished(self, task_id: str, tx: Transaction | None = None) -> Unfinished | None:

@@ -10,6 +10,9 @@ If it can run after all, it is listed again when it starts.
 from collections.abc import Callable
 from contextlib import suppress
 
+from msgspec import Raw
+from msgspec.structs import replace
+
 from kafkalite import KafkaliteError, OffsetConflictError, Transaction
 from kafkalite.tasks.state import TaskState
 from kafkalite.tasks.topics import TaskTopics
@@ -26,10 +29,17 @@ def claim(
         return None
 
     def is_stuck(holder: TaskState) -> bool:
-        # If a holder is the same call as the new task, the new one would be blocked too.
-        if holder.status != "READY" or _is_same_call(topics, holder, new):
+        if holder.status != "READY":
             return False
-        return holder.is_blocked or not can_run(holder)
+        # The holder may be new in this transaction, whose large arguments nothing else can read yet.
+        arguments = topics.arguments_of(holder, tx)
+        if arguments is None:
+            return True
+
+        # If a holder is the same call as the new task, the new one would be blocked too.
+        if holder.queue_name == new.queue_name and arguments == topics.arguments_of(new):
+            return False
+        return holder.is_blocked or not can_run(replace(holder, arguments=Raw(arguments)))
 
     holders = [holder for holder in _holders(topics, new, tx) if not is_stuck(holder)]
     if holders and holders[-1].started_at is None:
@@ -37,10 +47,6 @@ def claim(
 
     topics.set_entry(tx, _entry_key(new), [state.id for state in (*holders, new)])
     return None
-
-
-def _is_same_call(topics: TaskTopics, first: TaskState, second: TaskState) -> bool:
-    return first.queue_name == second.queue_name and topics.arguments_of(first) == topics.arguments_of(second)
 
 
 def awaited_task(topics: TaskTopics, state: TaskState) -> TaskState | None:

@@ -12,6 +12,19 @@ from tests.kit.manual_clock import ManualClock
 from tests.unit.tasks.kit import LARGE_TEXT, declare, deliver, lose_worker
 
 
+@pytest.mark.parametrize("first_text", ["small", LARGE_TEXT], ids=["small", "large"])
+@pytest.mark.parametrize("second_text", ["other", LARGE_TEXT], ids=["small", "large"])
+def test_a_task_stands_in_for_another_of_its_own_transaction(app: Tasks, first_text: str, second_text: str) -> None:
+    task = declare(app, lambda text: None)
+
+    with app.store.transaction() as tx:
+        first = task.using(transaction=tx, unique="key").enqueue(first_text)
+        second = task.using(transaction=tx, unique="key").enqueue(second_text)
+
+    assert second.id == first.id
+    assert app.counts()["READY"] == 1
+
+
 def test_arguments_are_written_once(app: Tasks) -> None:
     result = declare(app, lambda text: None).enqueue(LARGE_TEXT)
 
