@@ -310,7 +310,7 @@ class _Batches:
                 append_index += 1
 
 
-@lifecycle.guarded(exempt=("send",))
+@lifecycle.guarded(exempt=("send", "__enter__", "__exit__"))
 class Transaction(metaclass=AnswersHabits):
     """Records and consumer offsets that are committed atomically.
 
@@ -385,10 +385,21 @@ class Transaction(metaclass=AnswersHabits):
         return f"<Transaction that {self._phase.value}>"
 
     def __enter__(self) -> Self:
+        was_new = self._phase is TransactionPhase.NEW
+        try:
+            self._begin_block()
+        except BaseException as failure:
+            # After Ctrl-C here, Python does not call `__exit__`, and the transaction would enclose its thread forever.
+            if was_new and self._phase is TransactionPhase.OPEN:
+                self._end_block(failure)
+            raise
+        return self
+
+    @lifecycle.call
+    def _begin_block(self) -> None:
         self._refuse_nesting()
         self._begin()
         self._scope.enter()
-        return self
 
     def _refuse_nesting(self) -> None:
         enclosing.refuse_write(self._backend, "a nested transaction", "use the outer transaction instead")
@@ -422,6 +433,16 @@ class Transaction(metaclass=AnswersHabits):
             self._scope.begin(self)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
+        try:
+            self._end_block(error)
+        except BaseException as failure:
+            # Only an interrupt before the commit or the abort leaves the transaction open.
+            if self._phase is TransactionPhase.OPEN:
+                self._end_block(failure)
+            raise
+
+    @lifecycle.call
+    def _end_block(self, error: BaseException | None) -> None:
         if self._batches.forks != lifecycle.forks:
             # This is a forked child. The parent process ends its own transaction.
             return
@@ -1092,10 +1113,10 @@ class Transaction(metaclass=AnswersHabits):
 
         With `may_try_again`, the transaction stays open if the store is busy or full, or has too few replicas.
         """
+        deadline = Deadline(seconds)
         self._phase = TransactionPhase.COMMITTING
         self._failure_reason = ""
         commit = _NO_COMMIT
-        deadline = Deadline(seconds)
 
         try:
             member_offsets = self._await_offsets(deadline)

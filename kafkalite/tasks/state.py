@@ -7,7 +7,6 @@ A topic may contain anything, so a state that is not valid is read as a failed t
 
 import secrets
 import traceback
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any, Final, Literal
 
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 
 from kafkalite.api import interception
 from kafkalite.errors import RecordTooLargeError, TaskCanceledError, text_of
+from kafkalite.runtime import interrupts
 from kafkalite.system import clock
 
 Status = Literal["READY", "RUNNING", "SUCCESSFUL", "FAILED"]
@@ -228,7 +228,7 @@ def error_of(error: BaseException) -> TaskError:
     """Describe an exception."""
     message = f"{type(error).__name__}: {text_of(error, 200)}".removesuffix(": ")
     text = message
-    with suppress(Exception):  # The exception's attributes are the user's code too.
+    with interrupts.suppress(Exception):  # The exception's attributes are the user's code too.
         text = _traceback_of(error)
 
     if len(text) > MAX_TRACEBACK:

@@ -10,7 +10,7 @@ PACKAGE = Path(__file__).parents[2] / "kafkalite"
 SYSTEM_ERRORS = {"TimeoutError", "OSError"}
 """Their subclasses, such as `KafkaTimeoutError`, do not catch an alarm. ruff forbids aliases like `socket.timeout`."""
 CATCHING_ALARMS = {kind.__name__ for kind in TimeoutError.__mro__}
-WITHOUT_JOBS = ("formats/", "storage/", "tasks/signature.py")
+WITHOUT_JOBS = ("formats/", "storage/", "tasks/signature.py", "tasks/state.py")
 """Here, `except Exception` counts too. Elsewhere it surrounds a background task, or a job that an alarm must fail."""
 EXEMPT = {
     "cli/": "the process and its handlers are kafkalite's own",
