@@ -170,6 +170,42 @@ class _FetchBudget(NamedTuple):
     is_first: bool
 
 
+def _decided_prefix(
+    fetched: FetchedPartition, first_index: int, outcome_of: Callable[[envelope.Envelope], bool | None]
+) -> FetchedPartition:
+    """Return a fetch up to the first batch whose outcome is unknown, with the aborted transactions in that part.
+
+    The batches before `first_index` need no outcome. `outcome_of` returns whether a batch was committed, or None if it
+    is undecided. It raises `CorruptRecordError` if the batch's marker may be damaged.
+    """
+    aborted: list[AbortedRange] = []
+    aborting: set[int] = set()  # the producers whose aborted transaction has not reached its marker yet
+
+    for index, batch in enumerate(fetched.batches[first_index:], first_index):
+        header = envelope.parse(batch)
+        if header.is_control:
+            aborting.discard(header.producer_id)
+            continue
+        if not header.is_transactional or header.producer_id in aborting:
+            continue
+
+        try:
+            is_committed = outcome_of(header)
+        except CorruptRecordError:
+            if index == 0:
+                raise
+            # The client gets the earlier batches now, and the error from its next fetch, which begins here.
+            return fetched._replace(batches=fetched.batches[:index], aborted=aborted)
+
+        if is_committed is None:
+            stable_batches = fetched.batches[:index]
+            return fetched._replace(batches=stable_batches, last_stable_offset=header.base_offset, aborted=aborted)
+        if not is_committed:
+            aborting.add(header.producer_id)
+            aborted.append(AbortedRange(header.producer_id, header.base_offset))
+    return fetched._replace(aborted=aborted)
+
+
 class _ReadAheads:
     """The markers that earlier fetches found beyond their last batch.
 
@@ -437,36 +473,30 @@ class PartitionLogs:
         If a marker is not published yet, or compaction has just removed it, the fetch ends before that transaction's
         batches, even if the transaction's record says that it has ended.
         """
-        reader: LogReader | None = None
-        aborted: list[AbortedRange] = []
-        aborting: set[int] = set()  # the producers whose aborted transaction has not reached its marker yet
-
         for index, batch in enumerate(fetched.batches):
             header = envelope.parse(batch)
-            producer_id = header.producer_id
-            offset = header.base_offset
-            if header.is_control:
-                aborting.discard(producer_id)
-            elif header.is_transactional and producer_id not in aborting:
-                if reader is None:
-                    reader = LogReader(self._engine, fetch_range.topic, fetch_range.partition, offset)
-                    reader.markers = self._read_aheads.take(reader.log_id, offset)
-                try:
-                    is_committed = reader.is_committed(header)
-                except CorruptRecordError:
-                    if index:  # the next fetch begins here
-                        return fetched._replace(batches=fetched.batches[:index], aborted=aborted)
-                    self._report_damage()
-                    raise
-                if is_committed is None:
-                    return fetched._replace(batches=fetched.batches[:index], last_stable_offset=offset, aborted=aborted)
-                if not is_committed:
-                    aborting.add(producer_id)
-                    aborted.append(AbortedRange(producer_id, offset))
+            if header.is_transactional and not header.is_control:
+                return self._resolve_transactions(fetch_range, fetched, index, header.base_offset)
+        return fetched._replace(aborted=[])
 
-        if reader is not None and reader.markers is not None and reader.markers.end > header.last_offset + 1:
-            self._read_aheads.keep(reader.log_id, reader.markers)
-        return fetched._replace(aborted=aborted)
+    def _resolve_transactions(
+        self, fetch_range: FetchRange, fetched: FetchedPartition, first_index: int, first_offset: int
+    ) -> FetchedPartition:
+        """As `_committed`, from the first batch of a transaction on. A reader looks ahead in the log for markers."""
+        reader = LogReader(self._engine, fetch_range.topic, fetch_range.partition, first_offset)
+        reader.markers = self._read_aheads.take(reader.log_id, first_offset)
+        try:
+            decided = _decided_prefix(fetched, first_index, reader.is_committed)
+        except CorruptRecordError:
+            self._report_damage()
+            raise
+
+        is_complete = len(decided.batches) == len(fetched.batches)
+        if is_complete and reader.markers is not None:
+            next_fetch_offset = envelope.parse(fetched.batches[-1]).last_offset + 1
+            if reader.markers.end > next_fetch_offset:
+                self._read_aheads.keep(reader.log_id, reader.markers)
+        return decided
 
     def _look_up(
         self, fetch_range: FetchRange, log_id: int, room: _FetchBudget, reads_committed: bool
