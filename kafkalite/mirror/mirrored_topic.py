@@ -159,7 +159,7 @@ class MirroredTopic:
             if progress.topic_ids != self._topic_ids:
                 raise self._conflict(number, "it was repartitioned, or deleted and created again")
 
-        self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
+        self._checked_log_starts()
         self._check_last_records(
             {number: progress.last[0] for number, progress in enumerate(partitions) if progress.last is not None}
         )
@@ -206,6 +206,10 @@ class MirroredTopic:
             end,
         )
 
+    def _checked_log_starts(self) -> dict[int, int]:
+        """As `_check_bounds`, with the source's current high watermarks."""
+        return self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
+
     def _check_bounds(self, high_watermarks: Mapping[int, int]) -> dict[int, int]:
         """Return the source's log start offsets. Raise `OffsetConflictError` if they belong to another log."""
         log_starts = self.source.beginning_offsets()
@@ -229,7 +233,7 @@ class MirroredTopic:
                     pass
             except OffsetOutOfRangeError:
                 # Retention has just removed a record, unless the following check finds another log.
-                self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
+                self._checked_log_starts()
             else:
                 return
 
@@ -366,8 +370,10 @@ class MirroredTopic:
         """Yield the visible batches that have uncopied records, each with the number of records already copied.
 
         The caller advances the progress. Raises `OffsetConflictError`, and `UnknownTopicError` for a deleted topic.
-        If the read `is_final`, no later one finds the replacements of compacted records. It then includes them, or
-        raises `OffsetOutOfRangeError`.
+
+        Compaction may remove a record during the read, in favor of a newer one beyond the read's end. Normally the next
+        read copies that one. A read that `is_final` has no next one, so it moves its end to include the newer record,
+        and raises `OffsetOutOfRangeError` if it cannot catch up.
         """
         high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
         if len(high_watermarks) > len(self.partitions):
@@ -377,18 +383,23 @@ class MirroredTopic:
             return
 
         ends = self.source.end_offsets()
+        yield from self._read_retained(ends, is_final=is_final)
+        self._read_ends = {number: ends[number] for number in range(len(self.partitions))}
+
+    def _read_retained(self, ends: Mapping[int, int], *, is_final: bool) -> Iterator[tuple[RawBatch, int]]:
+        """Read from the progress to `ends`. If retention overtakes the read, resume at the new log start offsets."""
         while True:
-            log_starts = self._check_bounds(self.source.end_offsets(isolation_level="read_uncommitted"))
+            log_starts = self._checked_log_starts()
             starts = self._starts(log_starts, ends)
             try:
                 yield from self._read(starts, ends, is_final=is_final)
             except OffsetOutOfRangeError:
-                high_watermarks = self.source.end_offsets(isolation_level="read_uncommitted")
-                if is_final and self._check_bounds(high_watermarks) == log_starts:
-                    raise  # Retention has removed nothing, so the error means that the read could not catch up.
-                continue  # Retention has removed records during the read, unless the next check finds another log.
-            self._read_ends = {number: ends[number] for number in range(len(self.partitions))}
-            return
+                if is_final:
+                    has_removed_records = self._checked_log_starts() != log_starts
+                    if not has_removed_records:
+                        raise  # The cause is not retention: the read could not catch up with compaction.
+            else:
+                return
 
     def _starts(self, log_starts: Mapping[int, int], ends: Mapping[int, int]) -> dict[int, int]:
         """Return the start offset of each changed partition: its last copied record, if the source still has it."""
