@@ -185,10 +185,18 @@ class RecordOutput:
             value_format = TYPE_FORMATS.get(computed_types.get("_value", "JSON"), "str")
         recorded.check_format(self._target, "value", self._settings["value_format"], value_format)
 
+        # The origin is the topic whose keys the records get unchanged, if there is one.
         key_type = computed_types.get("_key", NULL_TYPE)
         if groups is not None:
-            key, key_type = groups.single_group or (None, "JSON")
-        origin = self._key_origin(key, groups)
+            # An aggregate's key is its only grouping expression, or else a JSON array of all of them.
+            group, key_type = groups.single_group or (None, "JSON")
+            origin = _topic_of_key_column(self._plan, group)
+        elif self.keeps_keys or self._plan.source.is_compacted:
+            # The rows of a table keep their keys even if the query does not select `_key`.
+            origin = self._plan.source
+        else:
+            origin = _topic_of_key_column(self._plan, key)
+
         if origin is not None:
             key_format = self.copied_formats["key_format"] = origin.key_format
         elif self._settings["key_format"] == "str":
@@ -196,21 +204,6 @@ class RecordOutput:
         else:
             key_format = TYPE_FORMATS.get(key_type, "str")
         recorded.check_format(self._target, "key", self._settings["key_format"], key_format)
-
-    def _key_origin(self, key: Node | None, groups: Aggregation | None) -> SourceTopic | None:
-        """Return the topic whose keys the records get, unless their keys are computed."""
-        source = self._plan.source
-        if groups is None and (self.keeps_keys or source.is_compacted):
-            return source
-        if key is None:
-            return None
-        *table, column = key.get("column_names") or [""]
-        if column != "_key":
-            return None
-        topics = {alias.lower(): topic for alias, topic in self._plan.topics.items()}
-        if table:
-            return topics.get(table[0].lower())
-        return source
 
     def _parts(self, database: duckdb.DuckDBPyConnection, node: Node, names: Sequence[str]) -> dict[str, Node]:
         """Return the expression of each part that the query selects. A named column takes precedence over a star."""
@@ -343,6 +336,22 @@ class RecordOutput:
     def retractions(self, keys: Sequence[bytes], _: Callable[[], Sequence[Any]]) -> list[Any]:
         """See `Output`."""
         return [(None, key, NO_TIMESTAMP, (), 0) for key in keys]
+
+
+def _topic_of_key_column(plan: Plan, node: Node | None) -> SourceTopic | None:
+    """Return the topic that the expression `_key` or `alias._key` refers to, and None for any other expression."""
+    if node is None:
+        return None
+
+    # In DuckDB's syntax tree, only a column reference has `column_names`: the parts of its dotted name.
+    match node.get("column_names"):
+        case ["_key"]:
+            return plan.source
+        case [table, *_, "_key"]:
+            topics = {alias.lower(): topic for alias, topic in plan.topics.items()}
+            return topics.get(table.lower())
+        case _:
+            return None
 
 
 def _part(name: str, column: str, kind: str) -> str:
