@@ -1046,8 +1046,9 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         for batch in self._queue.failed:
             if batch.send is not None:
-                # The failure holds back this process's groups until the program has its error. If this thread sent the
-                # batch, the error below lets the groups of other threads continue.
+                # This process's groups commit no progress until the program has the error, or they would skip input
+                # whose output was lost. If this thread sent the batch, the error below counts as received for the
+                # groups of other threads. The groups of this thread are still held back.
                 batch.send.mark_raised_by_close()
         raise DeliveryError(_describe_failures(failures), tuple(failures))
 

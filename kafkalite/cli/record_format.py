@@ -233,7 +233,8 @@ class LineFormat:
             if self._fields and not literal:
                 raise FormatError(f"format {text!r}: two fields with nothing between them are ambiguous")
             self._before.append(literal)
-            self._fields.append((_NAMES.get(part.letter, ""), _decoder(part)))
+            decode = _decoder(part)  # This refuses the fields that cannot be read.
+            self._fields.append((_NAMES[part.letter], decode))
             literal = b""
 
         names = [name for name, _ in self._fields]

@@ -45,6 +45,8 @@ MIN_UNUSED_INDEX_BYTES: Final = 512 * KIB
 """The index is compacted only if that frees at least this much."""
 INDEX_CLEANINGS_PER_BOUND: Final = 8
 """Appends to a key index wait for retention when the index has grown by `max_store_bytes` divided by this."""
+INDEX_CHECKS_PER_CLEANING: Final = 4
+"""The index is measured at least this often while it grows by that much, which limits how late a cleaning starts."""
 
 
 class Effort(IntEnum):
@@ -173,10 +175,12 @@ class Allocator:
 
         environment = self._store.index
         max_growth = environment.bound // INDEX_CLEANINGS_PER_BOUND
-        self._records_until_check = max_growth // 4 // key_index.MAX_BYTES_PER_RECORD
+        growth_per_check = max_growth // INDEX_CHECKS_PER_CLEANING
+        self._records_until_check = growth_per_check // key_index.MAX_BYTES_PER_RECORD
 
         # The caller's records are committed, so its call must not fail. The cleaner's own thread logs lasting errors.
         with interrupts.suppress(KafkaliteError, OSError):
+            # The index's size after the last such cleaning is kept in the ledger, so that all processes share it.
             cleaned_bytes = environment.read(ledger.memo, ledger.CLEANED_INDEX_BYTES) or 0
             # If the index has shrunk instead, its growth must count from the smaller size.
             if abs(environment.read(index.live_bytes) - cleaned_bytes) < max_growth:
@@ -310,7 +314,8 @@ class Allocator:
         # The engine may have been closed while this thread waited for SPARE.
         store.check_open()
 
-        # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes.
+        # Read under WRITE: next to a fast writer, even a short snapshot makes the index grow by megabytes,
+        # because LMDB cannot reuse the pages that are freed while a snapshot is open.
         positions = store.locks.write.holding(deadline.timeout(), store.index.positions)
         # Each segment keeps room for the END frame that a roll writes, which is only a frame header.
         needed_with_end_frame = needed + frame.HEADER_SIZE

@@ -6,6 +6,7 @@ settings have the priority FREEING, because they must work in a full store.
 
 A `TopicState` is this process's cached description of a topic. `catalog.revalidate` and `Engine.current` both update it
 in place: the first so that a change starts from the stored topic, the second so that the caller sees the result.
+With `NO_VERSION`, the first does not mark the state as up to date, so its next user reads it again.
 """
 
 from collections.abc import Mapping
@@ -52,7 +53,8 @@ def alter_topic(
 ) -> None:
     """Change a topic's settings, and raise its number of partitions to `partitions`. None resets a setting.
 
-    `also` is called in the same transaction. Raises `UnknownTopicError`, `InvalidPartitionsError`.
+    `also` changes the index in the same transaction. With it, a new key index gets its last entries at the moment when
+    `key_index` is turned on. Raises `UnknownTopicError`, `InvalidPartitionsError`.
     """
 
     def decide(snapshot: WritableSnapshot) -> list[Append]:

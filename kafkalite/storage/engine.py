@@ -639,10 +639,11 @@ class Engine:
             self._take_checkpoint()
 
     def _take_checkpoint(self) -> None:
-        """Copy the index for a later recovery; a failure is retried at the next check."""
+        """Copy the index for a later recovery; after a failure, the next check retries if one is still due."""
         try:
             with self._taking_checkpoint:
                 if self.is_open:
+                    # Cleared before the copy, so that a purge that ends during it can request another checkpoint.
                     self._must_renew_checkpoint = False
                     checkpoint.take(
                         self.index,

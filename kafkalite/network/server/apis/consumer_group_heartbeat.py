@@ -94,11 +94,12 @@ def _interval_ms(settings: Mapping[str, int], call: Call) -> int:
 def _validate(request: ConsumerGroupHeartbeatRequest, version: int) -> None:
     """Raise `InvalidRequestError` if a field is missing. In version 0 the server may choose a new member's id."""
     refuse_blank(group_id=request.group_id, instance_id=request.instance_id, rack_id=request.rack_id)
-    if version or request.member_epoch:
+    is_joining = request.member_epoch == 0
+    if version >= 1 or not is_joining:
         refuse_blank(member_id=request.member_id)
     if request.member_epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
         raise InvalidRequestError("only a static member leaves with epoch -2: send its instance id, or use epoch -1")
-    if request.member_epoch == 0:
+    if is_joining:
         if request.topic_partitions is None or request.topic_partitions:
             raise InvalidRequestError("a member that joins owns no partitions: send an empty list")
         if request.subscribed_topic_names is None and request.subscribed_topic_regex is None:

@@ -174,7 +174,7 @@ def _find(
     try:
         return call.topic(requested.name, requested.topic_id)
     except UnknownTopicIdError:
-        raise
+        raise  # This is an `UnknownTopicError` too, but a topic that is requested by id is never created.
     except UnknownTopicError:
         if not may_create or requested.name is None:
             raise
