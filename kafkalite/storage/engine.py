@@ -639,10 +639,12 @@ class Engine:
             self._take_checkpoint()
 
     def _take_checkpoint(self) -> None:
-        """Copy the index for a later recovery; after a failure, the next check retries if one is still due."""
+        """Copy the index for a later recovery; a failure is retried at the next check."""
+        is_renewal = False
         try:
             with self._taking_checkpoint:
                 if self.is_open:
+                    is_renewal = self._must_renew_checkpoint
                     # Cleared before the copy, so that a purge that ends during it can request another checkpoint.
                     self._must_renew_checkpoint = False
                     checkpoint.take(
@@ -653,6 +655,8 @@ class Engine:
                     )
         except (KafkaliteError, OSError) as error:
             interrupts.reraise()
+            if is_renewal:
+                self._must_renew_checkpoint = True
             rarely.info("%s has no new checkpoint: %s", self.place.path, str(error))
 
     @contextlib.contextmanager

@@ -562,3 +562,18 @@ def test_a_compaction_before_the_checkpoint_is_still_known_to_readers(
         topics = store._backend.topics
         assert topics.replacement_ends(topics.get("t"), {0: 0}) == {0: 2}
     assert recoveries == [True]
+
+
+def test_a_failed_renewal_is_still_due(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A purge requests the renewal, because the old checkpoint has the erased keys."""
+    with kafkalite.connect(path) as store:
+        store.topic("t").append(b"value")
+        take(store)
+        engine = engine_of(store)
+        monkeypatch.setattr(engine, "later", Mock())
+        monkeypatch.setattr(checkpoint, "take", Mock(side_effect=StoreBusyError("another process is taking one")))
+        engine.checkpoint_later(renews=True)
+
+        engine._take_checkpoint_if_due()
+
+        assert engine._is_checkpoint_due()
