@@ -14,7 +14,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, aio
-from kafkalite.aio import backlog
+from kafkalite.aio import send_queue
 from kafkalite.errors import StoreFullError
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
 
@@ -170,7 +170,7 @@ def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
 @on_kafkalite
 @pytest.mark.real_time
 def test_an_endless_asyncio_send_many_holds_up_nothing(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backlog, "MAX_CHUNKS_IN_PLACE", 2)
+    monkeypatch.setattr(send_queue, "MAX_CHUNKS_IN_PLACE", 2)
 
     async def write() -> list[Any]:
         async with aio.connect(target) as store, store.producer(buffer_memory=100_000) as producer:
