@@ -1,5 +1,6 @@
 """Interrupts a recipe of the documentation at each of its fault points."""
 
+import contextvars
 import itertools
 import multiprocessing
 import os
@@ -23,7 +24,8 @@ def interrupted(work: Work, directory: Path, step: int, interruption: str) -> bo
             (directory / "interrupted").touch()
             if interruption == "kill":
                 os.kill(os.getpid(), signal.SIGKILL)
-            work(directory)  # Python does not trace calls made by a trace function
+            # A rival is outside any transaction that it interrupts. Python does not trace calls of a trace function.
+            contextvars.Context().run(work, directory)
 
     def trace(frame, event, _):
         if event == "line":

@@ -4,6 +4,7 @@ A step is a line of the relay or a change to the store's files. At each step in 
 line in turn, a rival does the same work.
 """
 
+from contextvars import Context
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -25,7 +26,7 @@ def load_outbox(old: str = "", new: str = "") -> SimpleNamespace:
     """Load the module so that `sweep` traces it. A canary replaces `old` in it."""
     source = (EXAMPLE / "outbox.py").read_text()
     assert old in source
-    names = {"__name__": "outbox"}
+    names = {"__name__": "outbox", "Context": Context}  # A canary uses it to read outside its transaction.
     exec(compile(source.replace(old, new), RECIPE, "exec"), names)
     return SimpleNamespace(**names)
 
@@ -155,7 +156,10 @@ def test_the_outbox_sends_each_row_once_and_in_order(tmp_path: Path, interruptio
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("interruption", "old", "new"),
-    [("kill", "tx.get(self.relayed, uuid) is None", "True"), ("rival", "tx.get(self.relayed, ", "self.relayed.get(")],
+    [
+        ("kill", "tx.get(self.relayed, uuid) is None", "True"),
+        ("rival", "tx.get(self.relayed, ", "Context().run(self.relayed.get, "),
+    ],
 )
 def test_canary_a_faulty_relay_is_seen(tmp_path: Path, interruption: str, old: str, new: str) -> None:
     with pytest.raises(AssertionError, match="lost or duplicated"):
