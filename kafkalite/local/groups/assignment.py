@@ -64,7 +64,7 @@ class OwnedPartitions:
     def _add(self, log_id: int, owner: Owner) -> None:
         """Add a partition; the caller sets its position."""
         topic, number = owner
-        self._interest = None
+        self.release_interest()
         reader = PartitionReader(self._engine, self._subscription.source(topic), number, start=0)
         self.readers[log_id] = reader
         reader.log.reads_committed = self._settings["isolation_level"] == "read_committed"
@@ -132,7 +132,7 @@ class OwnedPartitions:
 
     def drop(self, logs: Collection[int]) -> None:
         """Remove partitions that this member no longer owns."""
-        self._interest = None
+        self.release_interest()
         for log_id in logs:
             self._pending.remove(log_id)
             self.readers.pop(log_id, None)
@@ -224,6 +224,8 @@ class OwnedPartitions:
             last_excluded, interest = self._interest
             if last_excluded == excluded:
                 return interest
+
+        self.release_interest()
         interest = Interest(self.positions.keys() - excluded, epoch_cell)
         self._interest = excluded, interest
         return interest
@@ -233,6 +235,7 @@ class OwnedPartitions:
         if self._interest is not None:
             _, interest = self._interest
             self._engine.wakeup.release(interest)
+            self._interest = None
 
     def _may_read(self, log_id: int, ends: Mapping[int, int] | None) -> bool:
         """Return whether a partition is neither paused nor at its end."""

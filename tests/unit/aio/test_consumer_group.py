@@ -17,6 +17,7 @@ import kafkalite
 from kafkalite import TopicPartition, aio
 from kafkalite.errors import ClosedError, ConcurrentUseError, FencedMemberError, UnknownTopicError
 from kafkalite.system.member_file import HEARTBEAT
+from kafkalite.system.wakeup import Interest
 from tests.kit.internals import membership
 from tests.kit.manual_clock import until
 from tests.unit.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns
@@ -144,6 +145,28 @@ async def test_a_member_that_waits_is_woken_and_costs_no_thread(path: Path) -> N
         await asyncio.gather(*workers)
         assert sockets(store) == []
     assert sorted(set(seen)) == list(range(40))
+
+
+@in_loop
+async def test_a_pipe_from_before_a_rebalance_needs_no_garbage_collection(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uncollected: list[Interest] = []
+
+    def new_interest(*arguments: Any) -> Interest:
+        uncollected.append(Interest(*arguments))
+        return uncollected[-1]
+
+    monkeypatch.setattr("kafkalite.local.groups.assignment.Interest", new_interest)
+    async with aio.connect(path) as store:
+        topic = await store.topic("t", partitions=2)
+        async with store.consumer_group("g", [topic]) as first:
+            while not sockets(store):
+                await first.poll(timeout=0.01)
+            async with store.consumer_group("g", [topic]):
+                await first.poll(timeout=0)
+
+        assert sockets(store) == []
 
 
 @in_loop
