@@ -17,8 +17,10 @@ For example, on a disk with 100 KiB left:
 4. The next append calls `admit`, which finds room, completes the reserve, and clears `is_full`.
 
 Three things grow, and each asks here first, under WRITE: the journal (`grant_segment`), the checkpoint
-(`grant_checkpoint`) and the index (`_grow_index`). Without a bound, the index grows until a write fails, and then gets
-a part of the reserve. So does a write to the journal on btrfs, where even overwriting takes space (`system.disk`).
+(`grant_checkpoint`) and the index (`_grant_index_growth`). Without a bound, the index grows until a write fails, and
+then gets a part of the reserve. So does a write to the journal on btrfs, where even overwriting takes space
+(`system.disk`).
+
 This module never frees anything: `storage.allocator` runs the cleaner before an append fails.
 """
 
@@ -67,7 +69,8 @@ class Space:
         """Whether only the disk limits what frees space. A vacuum sets it, to move segments that are too large."""
 
         journal.on_disk_full = self._release_for_overwrite
-        environment.on_map_full = self._grow_index
+        environment.ensure_reserve = self._ensure_reserve
+        environment.grant_growth = self._grant_index_growth
         environment.on_disk_full = self._release_for_index
         environment.bound = self._bound()
         if environment.bound:
@@ -149,7 +152,7 @@ class Space:
             if self._page.is_full[0] or not stays_small:
                 self.admit(Priority.APPEND, size)
                 # The commit that needs this segment may be large. A small store gets no headroom, because it relies on
-                # a full map to create its reserve (`_grow_index`).
+                # a full map to create its reserve (`_ensure_reserve`).
                 self._index.prepare_for_growth()
         else:
             if priority > Priority.APPEND:
@@ -259,15 +262,17 @@ class Space:
         self._page.is_full[0] = Priority.FREEING
         return True
 
-    def _grow_index(self, can_split: bool) -> int:
-        """Return by how many bytes the index may grow, or 0 if no bound limits it. Raises `StoreFullError`."""
-        # A small store has no reserve yet. `admit` creates it, now that the index outgrows its first map.
+    def _ensure_reserve(self) -> None:
+        """Create the reserve's file, if there is room for it. A small store has none yet."""
         if not self._locate().reserve.exists():
             with contextlib.suppress(StoreFullError):
                 self.admit(Priority.APPEND)
-        if not self._index.bound:
-            return 0
 
+    def _grant_index_growth(self, can_split: bool) -> int:
+        """Return by how many bytes the index of a bounded store may grow. Raises `StoreFullError`.
+
+        `can_split` means that smaller commits could do the same work, so this one has less claim to the reserve.
+        """
         # The index grows by a quarter, but takes at most half of the room that is left.
         room = self.room(Priority.APPEND)
         growth = min(disk.path_size(self._locate().index) // 4, room // 2)

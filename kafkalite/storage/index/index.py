@@ -227,7 +227,7 @@ _unpack_batch_key = BATCH_KEY.unpack
 _unpack_batch_row = BATCH_ROW.unpack_from
 
 
-def _no_growth_limit(_can_split: bool) -> int:
+def _grant_no_growth(_can_split: bool) -> int:
     return 0
 
 
@@ -297,9 +297,11 @@ class Index:
         self._has_reader_resized = False
         """Whether a reader may have resized the map while a write transaction was beginning."""
         self.bound = 0
-        """The store's `max_store_bytes`, or 0. With one, the index grows only as far as `on_map_full` allows."""
-        self.on_map_full: Callable[[bool], int] = _no_growth_limit
-        """Called when a writer needs a larger map. With a bound, it returns by how many bytes the file may grow."""
+        """The store's `max_store_bytes`, or 0. With one, the map is exactly as long as the file, in every process."""
+        self.grant_growth: Callable[[bool], int] = _grant_no_growth
+        """Takes `can_split`, and returns by how many bytes a bounded file may grow. Raises `StoreFullError`."""
+        self.ensure_reserve: Callable[[], object] = do_nothing
+        """Creates the store's reserve of disk space, which is not needed until a writer outgrows the first map."""
         self.on_disk_full: Callable[[], bool] = never
         """Frees space for the index, and returns whether it could."""
         self.before_write: Callable[[], object] = do_nothing
@@ -365,10 +367,8 @@ class Index:
         """After a transaction failed: enlarge the map if it was too small, so that the caller can repeat the
         transaction. Otherwise raise the error as one of kafkalite's.
 
-        A reader does not hold WRITE. It resizes only a map that is too small, in which no write transaction can be
-        open. One that begins meanwhile fails with EINVAL, and is repeated.
-
-        `can_split` tells `on_map_full` that smaller transactions could do the same work.
+        `is_write` is the kind of that transaction. Only one that writes needs new pages, and so can find the map full.
+        `can_split` tells `grant_growth` that smaller transactions could do the same work.
         """
         if isinstance(error, lmdb.InvalidParameterError) and self._has_reader_resized:
             with self.reading:  # The reader holds this lock until it has finished resizing.
@@ -389,41 +389,67 @@ class Index:
             return
 
         with self.reading, self.copying:  # Resizing would invalidate any open read transaction of this process.
-            if self.is_closed:
-                raise self._closed_error()
-            if self.map.failure:
-                raise self.translated(error) from error
-            self._resize_map(is_write=is_write, is_map_full=is_map_full, can_split=can_split)
-
-    def _resize_map(self, *, is_write: bool, is_map_full: bool, can_split: bool) -> None:
-        """Resize the map, unless another thread has already done so. The caller holds `reading` and `copying`.
-
-        With a bound, the map is exactly as long as the file, which grows only by what `on_map_full` grants. Without
-        one, a map that is too small at least doubles.
-        """
-        if not is_write:
-            self._has_reader_resized = True
-
-        is_too_small = is_map_full or self.map.used_bytes() > self.map.size()
-        if self.bound and (is_write or is_too_small):
-            # If another process has already extended the file, mapping all of it may be enough.
-            is_file_full = is_map_full and self.map.size() >= self.map.length()
-            increment = 0
-            if is_file_full and not self._wait_for_free_pages():
-                increment = self.on_map_full(can_split)
-            self.map.fit(increment)
-        elif is_too_small:
-            self.map.enlarge()
-            if is_write:
-                # The result does not matter here. The call lets `storage.space` create its reserve of disk space.
-                self.on_map_full(can_split)
+            self._check_map_is_open(error)
+            if is_map_full:
+                self._grow_full_map(can_split)
+            elif is_write:
+                self._update_map_for_writer()
+            else:
+                self._update_map_for_reader()
 
     def set_bound(self, bound: int) -> None:
-        """Set `bound`, and adjust the map to it. No transaction of this thread may be open."""
+        """Set `bound`, and adjust the map to it. Under WRITE, while no transaction of this thread is open."""
         if bound != self.bound:
             self.bound = bound
-            # No transaction has failed. The error only makes `enlarge_or_raise` call `_resize_map`, under its locks.
-            self.enlarge_or_raise(lmdb.MapResizedError("the map may be larger than the bound allows"))
+            with self.reading, self.copying:
+                self._check_map_is_open()
+                self._update_map_for_writer()
+
+    def _check_map_is_open(self, cause: lmdb.Error | None = None) -> None:
+        """Raise if the index was closed, or if its map has failed."""
+        if self.is_closed:
+            raise self._closed_error()
+        if self.map.failure:
+            raise StoreFailedError(self.map.failure) from cause
+
+    def _grow_full_map(self, can_split: bool) -> None:
+        """Find pages for a write that has run out of them. Under WRITE, `reading` and `copying`."""
+        if not self.bound:
+            self.map.enlarge()
+            self.ensure_reserve()
+            return
+
+        # If another process has already extended the file, mapping all of it may be enough.
+        is_file_full = self.map.size() >= self.map.length()
+        increment = 0
+        if is_file_full and not self._wait_for_free_pages():
+            self.ensure_reserve()
+            increment = self.grant_growth(can_split)
+        self.map.fit(increment)
+
+    def _update_map_for_writer(self) -> None:
+        """Adjust the map to another process's growth, or to a new bound. Under WRITE, `reading` and `copying`."""
+        if self.bound:
+            # Even a map that is large enough is resized: one from before the bound was set may be too large for it.
+            self.map.fit(0)
+        elif self.map.is_outgrown():
+            self.map.enlarge()
+            self.ensure_reserve()
+
+    def _update_map_for_reader(self) -> None:
+        """Adjust the map to another process's growth. Under `reading` and `copying`.
+
+        A reader does not hold WRITE, so it resizes only an outgrown map, in which no write transaction can be open.
+        One that begins meanwhile fails with EINVAL, and `enlarge_or_raise` lets it be repeated.
+        """
+        self._has_reader_resized = True
+        if not self.map.is_outgrown():
+            return  # Another thread has resized it since the error, and may be writing now.
+
+        if self.bound:
+            self.map.fit(0)
+        else:
+            self.map.enlarge()
 
     def prepare_for_growth(self) -> None:
         """Give the map headroom, unless it enforces a bound or a copy is running. Under WRITE, between transactions."""

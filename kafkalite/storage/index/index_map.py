@@ -132,6 +132,10 @@ class IndexMap:
         size: int = self.env.info()["map_size"]
         return size
 
+    def is_outgrown(self) -> bool:
+        """Return whether another process has committed pages beyond the end of this process's map."""
+        return self.used_bytes() > self.size()
+
     def enlarge(self) -> None:
         """At least double the map. No transaction of this process may be open.
 
