@@ -217,21 +217,29 @@ class Place(NamedTuple):
         return permissions.of_directory_store(directory_access, file_access)
 
     def correct_access(self, access: FileAccess) -> None:
-        """Apply these permissions to the store's existing files, as far as this user is allowed to."""
+        """Apply these permissions to the store's existing files, as far as this user is allowed to.
+
+        `path` itself, the single file or the directory, is not changed. Its permissions are the user's choice, from
+        which those of the other files are derived (`Place.access`).
+        """
+        for path in self._paths_to_correct(access):
+            permissions.apply_access(path, access)  # For a directory, this includes everything in it.
+
+    def _paths_to_correct(self, access: FileAccess) -> list[Path]:
         if not self.is_directory:
-            permissions.apply_access(self.index_directory, access)
-            return
+            return [self.index_directory]
 
-        files = [*self.index_files, self.run, *self.upload_states(), *self.path.glob("*.segment")]
+        # The directory may have files of the user too, so the store's own are listed. `mount-ID` needs no permissions:
+        # it is empty, and once it is created, it is only listed and removed.
+        paths = [*self.index_files, self.run, *self.upload_states(), *self.path.glob("*.segment")]
+
         # The owner's bits are not compared, so that a superblock that was made read-only stays read-only.
-        file_access = disk.access_of(self.file)
-        has_other_mode = (file_access.mode ^ access.mode) & _GROUP_AND_OTHERS
-        has_other_owner = (file_access.uid, file_access.gid) != (access.uid, access.gid)
+        superblock_access = disk.access_of(self.file)
+        has_other_mode = (superblock_access.mode ^ access.mode) & _GROUP_AND_OTHERS
+        has_other_owner = (superblock_access.uid, superblock_access.gid) != (access.uid, access.gid)
         if has_other_mode or has_other_owner:
-            files.append(self.file)
-
-        for path in files:
-            permissions.apply_access(path, access)
+            paths.append(self.file)
+        return paths
 
     def segments(self, store_id: bytes | None) -> Segments:
         """Return the segments of the store with this id, or of any store if it is None. The store's file must exist."""
