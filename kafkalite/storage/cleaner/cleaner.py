@@ -531,6 +531,8 @@ class Cleaner:
         if not purges or engine is None:
             return report
 
+        warnings = purge.warnings_about_originals(engine.current_location())
+        report = report._replace(problems=(*report.problems, *warnings))
         locked = partial(self.locked, engine, DEFAULT_TIMEOUT)
         report = report._replace(notes=purge.notes_on_remaining_keys(engine, _all_topics(engine), locked))
 

@@ -9,8 +9,8 @@ A removal only makes records unreadable. After a forced cleaning, a purge has th
        The other internal logs have no users' records; they are rewritten only to empty such a segment, or one in
        which their own dead frames waste much space
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
-       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are only
-       reported
+       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are kept,
+       and the caller reports them (`warnings_about_originals`)
 
 The index and its checkpoints have keys, but never a value or a header.
 
@@ -82,6 +82,11 @@ def is_pending(engine: Engine) -> bool:
     last_requested, last_completed = progress_of(engine)
     # `replica.id` is 0 in a store that is not replicated.
     return bool(engine.replica.id) and last_requested > last_completed
+
+
+def warnings_about_originals(place: Place) -> tuple[str, ...]:
+    """Describe the damaged originals beside a store. Only the user can decide to delete them."""
+    return tuple(DAMAGED_ORIGINAL.format(path) for path in place.damaged_originals())
 
 
 def notes_on_remaining_keys(engine: Engine, topics: Sequence[TopicState], locked: Locked) -> tuple[str, ...]:
@@ -167,7 +172,6 @@ class Purge:
                 if self._finish(end, is_last_attempt=deadline.passed()):
                     break
             clock.sleep(PAUSE_SECONDS)
-        self.problems += [DAMAGED_ORIGINAL.format(path) for path in engine.current_location().damaged_originals()]
 
     def follow(self) -> None:
         """Do a replica's part of the purge that the leader has requested. The caller holds CLEANER."""

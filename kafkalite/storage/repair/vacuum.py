@@ -15,7 +15,7 @@ from kafkalite.model import Progress
 from kafkalite.reports import VacuumReport
 from kafkalite.storage import opening, recovery
 from kafkalite.storage.cleaner.cleaner import Groups
-from kafkalite.storage.cleaner.purge import DAMAGED_ORIGINAL
+from kafkalite.storage.cleaner.purge import warnings_about_originals
 from kafkalite.storage.cleaner.scheduler import cleaner_of, scheduler_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index import index, ledger
@@ -33,8 +33,7 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     """Implement `kafkalite.vacuum`. `groups` is the cleaner's access to the store's groups."""
     place = replacement.locate(path)
     repair.check_is_store(place)
-    with repair.exclusive_access(place):
-        bytes_before = _length(place)
+    bytes_before = _length_while_closed(place)
 
     try:
         problems = _purge(place, groups)
@@ -57,12 +56,18 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
         if not is_replaced:
             raise
 
-    # Damaged originals that were kept beside the store are only reported. Any other problem is an error.
-    warnings = tuple(map(DAMAGED_ORIGINAL.format, place.damaged_originals()))
-    failures = [problem for problem in problems if problem not in warnings]
-    if failures:
-        raise StoreFailedError(f"the vacuum of {place.path} is not complete: {'; '.join(failures)}")
-    return VacuumReport(bytes_before, _length(place), warnings)
+    if problems:
+        raise StoreFailedError(f"the vacuum of {place.path} is not complete: {'; '.join(problems)}")
+    return VacuumReport(bytes_before, _length(place), warnings_about_originals(place))
+
+
+def _length_while_closed(place: Place) -> int:
+    """Return a store's `_length`. Raises `StoreBusyError` if any process has the store open.
+
+    A purge also works on an open store. Without this check, the vacuum would fail only after that long step.
+    """
+    with repair.exclusive_access(place):
+        return _length(place)
 
 
 def _length(place: Place) -> int:
