@@ -188,6 +188,63 @@ def _is_split(copies: Sequence[_Copy], base_offset: int, last_offset: int, posit
     return any(copy.position > position for copy in copies[first_index:end_index])
 
 
+class _Preview(NamedTuple):
+    """What must be known of the whole journal before its first commit is salvaged."""
+
+    copies: dict[int, list[_Copy]]
+    """The `_usable_copies` of each log. They are needed at their offsets, but come later in the journal."""
+    has_transactions: bool
+    """Whether a pass to find the outcomes of transactions is necessary."""
+    settings: dict[str, Any]
+    """The store's last settings. A repair uses them only to limit the size of its segments."""
+
+
+def _preview(path: Iterable[PathSegment]) -> _Preview:
+    """Read the journal in advance. One pass serves all purposes, because each pass verifies every frame.
+
+    Of the rules for what counts, only the segments' known ends apply, so stale frames and a torn tail are read too.
+    Those can cause a needless pass, or other sizes of segments. A copy among them adds no record: it only repeats
+    published ones, at their own offsets.
+    """
+    copies_by_log: dict[int, list[_Copy]] = {}
+    has_transactions = False
+    stored_settings: dict[str, Any] = {}
+    for path_segment in path:
+        for valid_frame in _frames_of(path_segment):
+            if path_segment.end and valid_frame.end > path_segment.end.position:
+                break
+
+            if valid_frame.kind == frame.BATCH:
+                if int.from_bytes(valid_frame.batch[_ATTRIBUTES]) & TRANSACTIONAL:
+                    has_transactions = True
+                if valid_frame.log_id == CATALOG_LOG and (packed_settings := _packed_settings(valid_frame)):
+                    stored_settings = msgpack.unpackb(packed_settings)
+
+            if valid_frame.flags & frame.RELOCATED and not batch_problem(valid_frame):
+                envelope = parse(valid_frame.batch)
+                copy = _Copy(envelope.base_offset, envelope.last_offset, valid_frame.position, path_segment)
+                copies_by_log.setdefault(valid_frame.log_id, []).append(copy)
+
+    usable_copies = {log_id: _usable_copies(copies) for log_id, copies in copies_by_log.items()}
+    return _Preview(usable_copies, has_transactions, config.defaults("store") | stored_settings)
+
+
+def _packed_settings(catalog_frame: Frame) -> bytes | None:
+    """Return the store's settings from a batch of log 0; None if it is unreadable, or does not have them."""
+    if batch_problem(catalog_frame):
+        return None
+    data = catalog_frame.batch
+    columns = native.decode(parse(data), memoryview(data)[BATCH_HEADER_SIZE:])
+    facts = dict(zip(columns.keys, columns.values, strict=True))
+    return facts.get(msgpack.packb(["store"]))
+
+
+def _usable_copies(copies: Iterable[_Copy]) -> list[_Copy]:
+    """Sort a log's copies by offset, with the newest copy of an offset first, and omit those that were split since."""
+    by_offset = sorted(copies, key=lambda copy: (copy.base_offset, -copy.position))
+    return [copy for copy in by_offset if not _is_split(by_offset, copy.base_offset, copy.last_offset, copy.position)]
+
+
 class Salvage:
     """One pass over a damaged store. Iterate `commits()`, then call `final_commits()`.
 
@@ -225,7 +282,6 @@ class Salvage:
         self._filled_offset_count = 0
 
         # The catalog
-        self.settings = config.defaults("store")
         self._facts: dict[tuple[Any, ...], bytes | None] = {}
         """The last value of each fact, by its key, which begins with its kind. None if it was deleted."""
         self._fact_offsets: dict[tuple[Any, ...], int] = {}
@@ -239,7 +295,6 @@ class Salvage:
         self.owners = Owners()
 
         # The transactions of Kafka clients
-        self.has_transactions = False
         self.outcomes: Outcomes = {}
         self._remnants: Remnants = {}
         self._decided_ranges: dict[bool, list[LogRange]] = {True: [], False: []}
@@ -248,7 +303,11 @@ class Salvage:
         journal_end = self._find_path(end)
         self._era_starts = self._find_era_starts()
         self._durable_end = self._find_durable_end(journal_end)
-        self._copies = self._scan_ahead()
+
+        preview = _preview(self.path)
+        self._copies = preview.copies
+        self.has_transactions = preview.has_transactions
+        self.settings = preview.settings
 
     def has_segments(self) -> bool:
         """Return whether there is any segment, even one without a header."""
@@ -330,43 +389,6 @@ class Salvage:
                     start = starts.get(envelope.leader_epoch, envelope.base_offset)
                     starts[envelope.leader_epoch] = min(start, envelope.base_offset)
         return era_starts
-
-    def _scan_ahead(self) -> dict[int, list[_Copy]]:
-        """Read the journal in advance, to set `has_transactions` and `settings`, and to return the cleaner's copies.
-
-        The copies of each log are sorted by offset, with the newest copy of an offset first.
-        """
-        copies_by_log: dict[int, list[_Copy]] = {}
-        for path_segment in self.path:
-            for valid_frame in _frames_of(path_segment):
-                if path_segment.end and valid_frame.end > path_segment.end.position:
-                    break
-
-                if valid_frame.kind == frame.BATCH:
-                    if int.from_bytes(valid_frame.batch[_ATTRIBUTES]) & TRANSACTIONAL:
-                        self.has_transactions = True
-                    if valid_frame.log_id == CATALOG_LOG and not batch_problem(valid_frame):
-                        self._read_settings(valid_frame.batch)
-
-                if valid_frame.flags & frame.RELOCATED and not batch_problem(valid_frame):
-                    envelope = parse(valid_frame.batch)
-                    copy = _Copy(envelope.base_offset, envelope.last_offset, valid_frame.position, path_segment)
-                    copies_by_log.setdefault(valid_frame.log_id, []).append(copy)
-
-        for copies in copies_by_log.values():
-            copies.sort(key=lambda copy: (copy.base_offset, -copy.position))
-            copies[:] = [
-                copy for copy in copies if not _is_split(copies, copy.base_offset, copy.last_offset, copy.position)
-            ]
-        return copies_by_log
-
-    def _read_settings(self, data: bytes) -> None:
-        """Take the store's settings from a batch of log 0, if it has them."""
-        columns = native.decode(parse(data), memoryview(data)[BATCH_HEADER_SIZE:])
-        facts = dict(zip(columns.keys, columns.values, strict=True))
-        packed_settings = facts.get(msgpack.packb(["store"]))
-        if packed_settings:
-            self.settings = config.defaults("store") | msgpack.unpackb(packed_settings)
 
     def _frames_and_damage(self, path_segment: PathSegment) -> Iterator[Frame | DamagedRange]:
         """Yield the frames of a segment that count, and the damage between and after them."""
