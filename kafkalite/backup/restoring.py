@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from itertools import islice
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from kafkalite.backup import archive
 from kafkalite.backup.archive import CLOCK, CLOCK_TOLERANCE_MS, GENERATIONS, LOG, RESTORE_ERAS, RESTORES, Entry
@@ -109,6 +109,21 @@ def _iso8601(time_ms: int) -> str:
     return (EPOCH + time_ms * MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+class _ClockJump(NamedTuple):
+    """The uploader's clock went back from `from_ms` to `to_ms`, so it showed the times between those twice."""
+
+    number: int
+    """The first object of the log after the jump."""
+    from_ms: int
+    to_ms: int
+
+    def casts_doubt_on(self, entry: Entry) -> bool:
+        """Return whether an object's time contradicts its place in the log, judged by the clock across the jump."""
+        if entry.number < self.number:
+            return entry.time_ms > self.to_ms  # It was uploaded before the jump, but has a later time.
+        return entry.time_ms < self.from_ms  # It was uploaded after the jump, but has an earlier time.
+
+
 class _Cutoff:
     """Which objects of the log were uploaded by a time.
 
@@ -121,25 +136,29 @@ class _Cutoff:
 
         numbers = () if until_ms == NEVER else bucket.sizes(CLOCK)
         entries = [archive.read_intact(bucket, CLOCK, number) for number in numbers]
-        # At a jump, the clock went back from `began_ms` to `time_ms`.
-        jumps = [entry for entry in entries if entry is not None]
+        jumps = [
+            _ClockJump(entry.number, from_ms=entry.began_ms, to_ms=entry.time_ms)
+            for entry in entries
+            if entry is not None
+        ]
         if len(jumps) < len(numbers) and not clock:
             raise CorruptRecordError(f"{bucket.url}/{CLOCK} has a damaged object: pass --clock behind to ignore it")
 
         self._clock_jumps = [] if clock else jumps
         """The jumps that the user has not explained."""
-        self._is_strict = not clock and until_ms != NEVER
+        self._refuses_future_times = not clock and until_ms != NEVER
+        """Times matter only with `until`, and by passing `clock` the user has decided which of them to believe."""
         self._first = 0
         """Objects before this number are included, whatever their time."""
         self._end = NEVER
         """Objects from this number on are excluded, whatever their time."""
         if clock == "ahead":
-            self._first = max((jump.number for jump in jumps if jump.time_ms <= until_ms), default=0)
+            self._first = max((jump.number for jump in jumps if jump.to_ms <= until_ms), default=0)
         elif clock == "behind":
-            self._end = min((jump.number for jump in jumps if jump.began_ms >= until_ms), default=NEVER)
+            self._end = min((jump.number for jump in jumps if jump.from_ms >= until_ms), default=NEVER)
 
         for jump in self._clock_jumps:
-            if jump.time_ms <= until_ms < jump.began_ms:
+            if jump.to_ms <= until_ms < jump.from_ms:
                 raise self._clock_jump_error(jump)
 
     def includes(self, entry: Entry) -> bool:
@@ -152,23 +171,22 @@ class _Cutoff:
         return entry.number < self._first or entry.time_ms < self.until_ms
 
     def verify(self, entry: Entry) -> None:
-        """Raise `ConfigError` if the time of an object next to the cut may be wrong."""
+        """Raise `ConfigError` if the last included or the first excluded object may belong on the other side."""
         for jump in self._clock_jumps:
-            is_before_jump = entry.number < jump.number
-            may_be_wrong = entry.time_ms > jump.time_ms if is_before_jump else entry.time_ms < jump.began_ms
-            if may_be_wrong:
+            if jump.casts_doubt_on(entry):
                 raise self._clock_jump_error(jump)
 
-        if self._is_strict and entry.time_ms > max(self.until_ms, now_ms()) + CLOCK_TOLERANCE_MS:
+        # A clock that is still ahead has not gone back yet, so no jump reveals it.
+        if self._refuses_future_times and entry.time_ms > max(self.until_ms, now_ms()) + CLOCK_TOLERANCE_MS:
             raise ConfigError(
                 f"{self._url}/{entry.name} has a time in the future, {_iso8601(entry.time_ms)}, so it may be from "
                 f"before {_iso8601(self.until_ms)}: pass --clock ahead to restore what precedes it, or a later --until"
             )
 
-    def _clock_jump_error(self, jump: Entry) -> ConfigError:
+    def _clock_jump_error(self, jump: _ClockJump) -> ConfigError:
         return ConfigError(
-            f"the clock of the uploader of {self._url} went back from {_iso8601(jump.began_ms)} to "
-            f"{_iso8601(jump.time_ms)}, so it is unknown what was uploaded by {_iso8601(self.until_ms)}: pass --clock "
+            f"the clock of the uploader of {self._url} went back from {_iso8601(jump.from_ms)} to "
+            f"{_iso8601(jump.to_ms)}, so it is unknown what was uploaded by {_iso8601(self.until_ms)}: pass --clock "
             "ahead if the first of these times is wrong, or --clock behind if the second one is"
         )
 
