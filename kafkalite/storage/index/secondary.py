@@ -90,6 +90,8 @@ _TRANSACTION_STATUS: Final = slice(16, 17)
 _ONGOING: Final = b"\x01"
 _ONE: Final = (1).to_bytes(8)
 
+_Row = tuple[bytes, bytes | None]
+"""A key and its new value; None deletes the row."""
 _Amounts = dict[bytes, int]
 """What is to be added to secondary rows, by their keys."""
 
@@ -109,60 +111,81 @@ def folded(name: bytes) -> bytes:
     return name.lower().replace(b".", b"_")
 
 
-def write(  # noqa: C901  (its loop runs for every row under WRITE, so it is inlined)
-    transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]
-) -> None:
+def write(transaction: lmdb.Transaction, rows: Iterable[_Row]) -> None:
     """Set rows, or delete those whose value is None, and update the secondary rows."""
+    rows_by_queue, other_rows = _group_by_queue(transaction, rows)
     amounts: _Amounts = {}
-    state_bytes = 0
-    queue_growth: dict[bytes, int] = {}  # This has each queue whose first due time may change.
 
-    def before_changing(queue: bytes) -> None:
-        """Subtract the queue's old row in `QUEUES_BY_DUE`, once. Its new row is added after all changes."""
-        if queue not in queue_growth:
-            queue_growth[queue] = 0
-            _accumulate(amounts, _first_due(transaction, queue), -1)
+    # A queue's first due time depends on many rows, so it is subtracted before all changes, and added after them.
+    for queue in rows_by_queue:
+        _accumulate(amounts, _first_due(transaction, queue), -1)
+    _write_other_rows(transaction, other_rows, amounts)
+    for queue, scheduled_rows in rows_by_queue.items():
+        _write_scheduled_rows(transaction, queue, scheduled_rows, amounts)
+        _accumulate(amounts, _first_due(transaction, queue), 1)
 
-    for key, value in rows:
+    if amounts:
+        _apply(transaction, amounts)
+
+
+def _group_by_queue(transaction: lmdb.Transaction, rows: Iterable[_Row]) -> tuple[dict[bytes, list[_Row]], list[_Row]]:
+    """Return the scheduled rows of each queue whose first due time may change, and all other rows."""
+    rows_by_queue: dict[bytes, list[_Row]] = {}
+    other_rows = []
+    for row in rows:
+        key, value = row
         if key.startswith(SCHEDULED_ROWS):
-            # One commit can have thousands of scheduled records, so their `_contributions` are inlined.
-            queue = key[_QUEUE]
-            before_changing(queue)
-            old_value: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
-            if old_value is not None:
-                transaction.delete(_schedule_id_key(key, old_value))
-                queue_growth[queue] -= 1
-            if value is not None:
-                transaction.put(_schedule_id_key(key, value), _ONE)
-                queue_growth[queue] += 1
-            state_bytes += state_size(key, value) - state_size(key, old_value)
+            rows_by_queue.setdefault(key[_QUEUE], []).append(row)
             continue
 
-        old_value = index.get(transaction, key)
-        if key[:1] == STATE:
-            state_bytes += state_size(key, value) - state_size(key, old_value)
+        other_rows.append(row)
+        if key[:1] == TOPICS:  # A queue's due time also depends on whether its topic exists.
+            for version in (index.get(transaction, key), value):
+                if version is not None:
+                    rows_by_queue.setdefault(_queue_of_topic(key, version), [])
+    return rows_by_queue, other_rows
 
-        # Subtract what the old value contributed, and add what the new one does. For an update, the two cancel out
-        # unless the contribution depends on the value.
-        is_update = old_value is not None and value is not None
-        relevant_prefixes = _BY_VALUE if is_update else _SOURCES
-        if key.startswith(relevant_prefixes):
-            for version, sign in ((old_value, -1), (value, 1)):
-                if version is None:
-                    continue
-                _accumulate(amounts, _contributions(key, version), sign)
-                if key.startswith(TOPICS):  # A queue's due time depends on whether its topic exists.
-                    before_changing(_queue_of_topic(key, version))
 
+def _write_other_rows(transaction: lmdb.Transaction, rows: list[_Row], amounts: _Amounts) -> None:
+    """Write rows. In `amounts`, subtract what their old values contributed, and add what the new ones do."""
+    state_bytes = 0
+    for key, value in rows:
+        old_value: Any = transaction.get(key)  # `index.get` would cost a call for each committed offset.
         if value is None:
             transaction.delete(key)
         else:
             transaction.put(key, value)
 
-    for queue, growth in queue_growth.items():
-        _accumulate(amounts, [(SCHEDULED_COUNT + queue, growth), *_first_due(transaction, queue)], 1)
-    if amounts or state_bytes:
-        _apply(transaction, amounts | {STATE_BYTES: state_bytes})
+        if key[:1] == STATE:
+            state_bytes += state_size(key, value) - state_size(key, old_value)
+
+        # In an update, the two contributions cancel out, unless they depend on the value.
+        is_update = old_value is not None and value is not None
+        relevant_prefixes = _BY_VALUE if is_update else _SOURCES
+        if key.startswith(relevant_prefixes):
+            for version, sign in ((old_value, -1), (value, 1)):
+                if version is not None:
+                    _accumulate(amounts, _contributions(key, version), sign)
+
+    if state_bytes:
+        _accumulate(amounts, [(STATE_BYTES, state_bytes)], 1)
+
+
+def _write_scheduled_rows(transaction: lmdb.Transaction, queue: bytes, rows: list[_Row], amounts: _Amounts) -> None:
+    """Like `_write_other_rows`, for one queue. A commit can have thousands, so their `_contributions` are inlined."""
+    growth = 0
+    state_bytes = 0
+    for key, value in rows:
+        old_value: Any = transaction.pop(key) if value is None else transaction.replace(key, value)
+        if old_value is not None:
+            transaction.delete(_schedule_id_key(key, old_value))
+            growth -= 1
+        if value is not None:
+            transaction.put(_schedule_id_key(key, value), _ONE)
+            growth += 1
+        state_bytes += state_size(key, value) - state_size(key, old_value)
+
+    _accumulate(amounts, [(SCHEDULED_COUNT + queue, growth), (STATE_BYTES, state_bytes)], 1)
 
 
 def _queue_of_topic(key: bytes, value: bytes) -> bytes:
