@@ -15,6 +15,7 @@ stale     A frame is stale if it follows a frame but names another predecessor: 
 commit    Frames up to the one with COMMIT. If damage tore a commit, the surviving part is kept, and reported.
 copy      The cleaner's copies come after later batches of their log. The batches that they replaced may be gone, or
           have records that compaction removed. So a copy is used at its offsets, instead of any batch there.
+          The exception is a split that was never committed: its parts may be incomplete, so an intact batch stays.
 
 Lost records show as a gap in a log's offsets, if a later batch of the log is found. For a log's last batches, salvage
 reads the headers within the damage. It trusts a header if its length leads to the next header or to the damage's end,
@@ -176,6 +177,11 @@ class _Copy(NamedTuple):
     position: int
     path_segment: PathSegment
 
+    def is_part_of(self, batch: Envelope) -> bool:
+        """Return whether this spans some of a batch's offsets, but not all of them, and no others."""
+        is_within = batch.base_offset <= self.base_offset and self.last_offset <= batch.last_offset
+        return is_within and (self.base_offset, self.last_offset) != (batch.base_offset, batch.last_offset)
+
 
 def _is_split(copies: Sequence[_Copy], base_offset: int, last_offset: int, position: int) -> bool:
     """Return whether one of a log's sorted copies is newer than a batch, and begins inside it.
@@ -199,17 +205,17 @@ class _Preview(NamedTuple):
     """The store's last settings. A repair uses them only to limit the size of its segments."""
 
 
-def _preview(path: Iterable[PathSegment]) -> _Preview:
-    """Read the journal in advance. One pass serves all purposes, because each pass verifies every frame.
+def _preview(path: Sequence[PathSegment], commit_ends: Sequence[int]) -> _Preview:
+    """Read the journal in advance. `commit_ends` has the end of the last commit of each segment on the path.
 
-    Of the rules for what counts, only the segments' known ends apply, so stale frames and a torn tail are read too.
-    Those can cause a needless pass, or other sizes of segments. A copy among them adds no record: it only repeats
-    published ones, at their own offsets.
+    Frames that do not count are read too, such as a torn tail. That can cause a needless pass, or other sizes of
+    segments. A copy there only repeats published records, and may be all that is left of them if the tail is damage.
     """
     copies_by_log: dict[int, list[_Copy]] = {}
+    uncommitted_copies: dict[int, list[_Copy]] = {}
     has_transactions = False
     stored_settings: dict[str, Any] = {}
-    for path_segment in path:
+    for path_segment, commit_end in zip(path, commit_ends, strict=True):
         for valid_frame in _frames_of(path_segment):
             if path_segment.end and valid_frame.end > path_segment.end.position:
                 break
@@ -223,10 +229,31 @@ def _preview(path: Iterable[PathSegment]) -> _Preview:
             if valid_frame.flags & frame.RELOCATED and not batch_problem(valid_frame):
                 envelope = parse(valid_frame.batch)
                 copy = _Copy(envelope.base_offset, envelope.last_offset, valid_frame.position, path_segment)
-                copies_by_log.setdefault(valid_frame.log_id, []).append(copy)
+                target = copies_by_log if valid_frame.end <= commit_end else uncommitted_copies
+                target.setdefault(valid_frame.log_id, []).append(copy)
+
+    _drop_parts_of_intact_batches(uncommitted_copies, path, commit_ends)
+    for log_id, copies in uncommitted_copies.items():
+        copies_by_log.setdefault(log_id, []).extend(copies)
 
     usable_copies = {log_id: _usable_copies(copies) for log_id, copies in copies_by_log.items()}
     return _Preview(usable_copies, has_transactions, config.defaults("store") | stored_settings)
+
+
+def _drop_parts_of_intact_batches(
+    copies_by_log: dict[int, list[_Copy]], path: Sequence[PathSegment], commit_ends: Sequence[int]
+) -> None:
+    """Remove the copies that are parts of a committed, readable batch. If there are any copies, this takes a pass."""
+    if not copies_by_log:
+        return
+
+    for path_segment, commit_end in zip(path, commit_ends, strict=True):
+        for valid_frame in _frames_of(path_segment):
+            copies = copies_by_log.get(valid_frame.log_id)
+            is_committed_batch = valid_frame.kind == frame.BATCH and valid_frame.end <= commit_end
+            if copies and is_committed_batch and not batch_problem(valid_frame):
+                envelope = parse(valid_frame.batch)
+                copies[:] = [copy for copy in copies if not copy.is_part_of(envelope)]
 
 
 def _packed_settings(catalog_frame: Frame) -> bytes | None:
@@ -304,7 +331,8 @@ class Salvage:
         self._era_starts = self._find_era_starts()
         self._durable_end = self._find_durable_end(journal_end)
 
-        preview = _preview(self.path)
+        commit_ends = [self._find_commit_end(path_segment) for path_segment in self.path]
+        preview = _preview(self.path, commit_ends)
         self._copies = preview.copies
         self.has_transactions = preview.has_transactions
         self.settings = preview.settings
@@ -390,19 +418,24 @@ class Salvage:
                     starts[envelope.leader_epoch] = min(start, envelope.base_offset)
         return era_starts
 
-    def _frames_and_damage(self, path_segment: PathSegment) -> Iterator[Frame | DamagedRange]:
-        """Yield the frames of a segment that count, and the damage between and after them."""
+    def _find_commit_end(self, path_segment: PathSegment) -> int:
+        """Return the position at which a segment's last commit ends; 0 if it has none."""
+        if path_segment.end:
+            return path_segment.end.position
+        commit_frames = (counted for counted in self._frames_that_count(path_segment) if counted.is_commit)
+        return max((commit_frame.end for commit_frame in commit_frames), default=0)
+
+    def _frames_that_count(self, path_segment: PathSegment) -> Iterator[Frame]:
+        """Yield the valid frames of a segment up to its end, except for stale ones and a torn tail."""
         region, known_end = path_segment
-        data = data_of(region)
         durable_end = self._durable_end if path_segment is self.path[-1] else NO_LIMIT
 
         # The next frame is expected at this position, and to name this chain. None accepts any chain.
         position = segment.position_of(region.number, segment.HEADER_SIZE)
         chain = region.header.checksum if region.header else None
         stale_chain: int | None = None
-        has_end_frame = False
 
-        for candidate in valid_frames(data, region.number):
+        for candidate in _frames_of(path_segment):
             if known_end and candidate.end > known_end.position:
                 break
             is_adjacent = candidate.position == position
@@ -416,16 +449,25 @@ class Salvage:
                 stale_chain = candidate.chain
                 continue
 
-            if candidate.position > position:
-                yield self._record_damage(data, position, candidate.position)
             yield candidate
-
+            if candidate.kind == frame.END:
+                break
             position = candidate.end
             chain = candidate.chain
             stale_chain = None
-            if candidate.kind == frame.END:
-                has_end_frame = True
-                break
+
+    def _frames_and_damage(self, path_segment: PathSegment) -> Iterator[Frame | DamagedRange]:
+        """Yield the frames of a segment that count, and the damage between and after them."""
+        region, known_end = path_segment
+        data = data_of(region)
+        position = segment.position_of(region.number, segment.HEADER_SIZE)
+        has_end_frame = False
+        for counted in self._frames_that_count(path_segment):
+            if counted.position > position:
+                yield self._record_damage(data, position, counted.position)
+            yield counted
+            position = counted.end
+            has_end_frame = counted.kind == frame.END
 
         if known_end:
             if position < known_end.position:

@@ -21,7 +21,7 @@ from kafkalite.system import clock
 from tests.kit import independent_reader
 from tests.kit.manual_clock import ManualClock
 from tests.unit.storage.cleaner.merging_kit import seen, stored
-from tests.unit.storage.kit import LOG, flip, frames_of
+from tests.unit.storage.kit import LOG, abandon, flip, frames_of, patch, reboot
 from tests.unit.storage.replica.follower_kit import Leader, copies
 
 __all__ = ["copies"]  # fixtures
@@ -177,3 +177,30 @@ def test_repair_does_not_take_a_split_batch_for_its_damaged_part(path: Path, mon
         keys = {record.key for record in store.topic("t").read()}
     assert b"150" not in keys
     assert b"151" in keys
+
+
+@pytest.mark.parametrize("unwritten", [slice(1), slice(1, 2), slice(1, None)], ids=["first", "second", "rest"])
+def test_repair_keeps_a_batch_whose_split_was_interrupted(
+    path: Path, monkeypatch: pytest.MonkeyPatch, unwritten: slice
+) -> None:
+    """Some of the parts are in the torn tail. The damage that calls for a repair is in another topic."""
+    monkeypatch.setattr(segment_space, "worth_moving", lambda *_, **__: set())
+    store = kafkalite.connect(path, durability="commit")
+    topic = store.topic("t")
+    store.topic("other").append(b"damaged")
+    append_large_batch(topic)
+    topic.alter(key_index=True)
+    store.compact()
+    abandon(store)
+    reboot(monkeypatch)
+    (other_batch,) = frames_of(path, LOG + 1)
+    _, *parts = frames_of(path, LOG)
+    for part in parts[unwritten]:
+        patch(path, part.position, bytes(part.end - part.position))
+    flip(path, other_batch.position + 90)
+
+    report = kafkalite.repair(path)
+
+    assert [loss.topic for loss in report.lost] == ["other"]
+    with kafkalite.connect(path) as store:
+        assert [record.offset for record in store.topic("t").read()] == list(range(COUNT))
