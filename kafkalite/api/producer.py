@@ -458,17 +458,17 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
     def _target(self, topic: object) -> _SendTarget:
         """Create and cache the target for a topic handle or name.
 
-        `send` does not check whether the producer is closed or in a transaction. Instead, both events empty the cache,
-        so that the next `send` gets here.
+        `send` does not check whether the producer is closed, read-only or in a transaction. Instead, each of these
+        events empties the cache under `_queue.lock`, so that the next `send` gets here.
         """
-        self._check_open()
-        if self._handle.read_only:
-            self._handle.check_writable()
-        self._refuse_transactional()
+        self._check_can_send()
         handle: Any = self._topic_named(topic) if isinstance(topic, str) else topic
         encoder = encoder_of(handle, self._backend)
 
         with self._queue.lock:
+            # If another thread has emptied the cache during the lookup, a new target would let later sends through.
+            self._check_can_send()
+
             builder = self._builders.get(encoder.state)
             if builder is None:
                 new_builder = BatchBuilder(encoder, self._full_bytes_for(encoder.state), RECORD_OVERHEAD)
@@ -484,6 +484,13 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
             self._targets[topic] = target
         return target
 
+    def _check_can_send(self) -> None:
+        """Raise if the producer is closed, its store is read-only, or it may send only through a transaction."""
+        self._check_open()
+        if self._handle.read_only:
+            self._handle.check_writable()
+        self._refuse_transactional()
+
     def _full_bytes_for(self, topic: TopicState) -> int:
         """Return the size at which a batch of this topic is full."""
         # `buffer_memory` is checked only when a batch opens or fills, so the open batches need room to grow.
@@ -493,7 +500,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _forget_topics(self) -> None:
         """Make the next send check whether the store is writable."""
-        self._targets.clear()
+        with self._queue.lock:
+            self._targets.clear()
         if transaction := self._transaction:
             transaction._forget_topics()
 
@@ -842,6 +850,8 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
     def _begin_transaction(self, transaction: "kafkalite.Transaction") -> None:
         """Refuse plain sends from now on, and commit the earlier ones, so that they precede the transaction."""
+        # The send queue of asyncio passes its records to `send`, which refuses them once `_transaction` is set. So the
+        # drain in `_flush` would come too late for the sends that were called before the transaction.
         self._hooks.drain_send_queue(Deadline(self._max_block))
         with self._queue.lock:
             self._check_open()

@@ -5,6 +5,7 @@ import math
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError, Store, StoreFullError, config
+from kafkalite.api.handle import refusing_writes
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Operation
 from kafkalite.errors import (
@@ -22,10 +24,13 @@ from kafkalite.errors import (
     RecordTooLargeError,
     SerializationError,
     StoreFailedError,
+    StorePermissionError,
+    TransactionStateError,
     UnknownTopicError,
 )
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
+from tests.kit.races import Pause
 from tests.unit.api.kit import AN_HOUR, values
 
 OpenStore = Callable[..., Store]
@@ -638,3 +643,42 @@ def test_closing_the_store_warns_of_an_endless_chain_of_callbacks(path: Path, mo
 
     with pytest.warns(RuntimeWarning, match="3 rounds"):
         store.close()
+
+
+def looking_up_topic(producer: kafkalite.Producer, name: str) -> AbstractContextManager[None]:
+    """Make a producer's first send to a topic in another thread, which pauses in the lookup of the topic."""
+    pause = Pause()
+    open_topic = producer._open_topic
+
+    def paused_lookup(name: str) -> Any:
+        producer._open_topic = open_topic
+        topic = open_topic(name)
+        pause()
+        return topic
+
+    def send() -> None:
+        with suppress(TransactionStateError, StorePermissionError):
+            producer.send(name, b"racing")
+
+    producer._open_topic = paused_lookup
+    return pause.running(send)
+
+
+def test_a_transaction_that_begins_during_a_topic_lookup_refuses_later_sends(store: Store) -> None:
+    store.topic("raced")
+    with store.producer() as producer, ExitStack() as stack:
+        with looking_up_topic(producer, "raced"):
+            stack.enter_context(producer.transaction())
+
+        with pytest.raises(TransactionStateError):
+            producer.send("raced", b"later")
+
+
+def test_a_store_that_becomes_read_only_during_a_topic_lookup_refuses_later_sends(store: Store) -> None:
+    store.topic("raced")
+    with store.producer() as producer, ExitStack() as stack:
+        with looking_up_topic(producer, "raced"):
+            stack.enter_context(refusing_writes(store.location, "for the test"))
+
+        with pytest.raises(StorePermissionError):
+            producer.send("raced", b"later")
