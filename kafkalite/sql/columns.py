@@ -8,6 +8,10 @@ DuckDB would run these queries, with a result that the user does not expect:
     SELECT max(item.count) …    if `item` is JSON and not a struct, so that its parts are text with quotes
 
 A topic's `Layout` maps the fields of its values to columns. `fold` makes names equal that SQL does not tell apart.
+
+The check does not repeat all of DuckDB's rules for expanding `*`, `COLUMNS` and joins. Where it cannot determine the
+columns, it lists the candidates as *uncertain*: each stands for any number of columns, including none. A position or a
+name that may refer to several candidates is refused if one of them would be.
 """
 
 import re
@@ -48,6 +52,10 @@ NUMERIC: Final = {"+", "-", "*", "/", "//", "%", "abs", "round", "sum", "avg", "
 LIST_FUNCTIONS: Final = ("len", "length", "contains", "array_extract", "list_extract", "array_slice", "list_slice")
 """Functions for lists that would treat JSON as text."""
 EQUALITIES: Final = {"EQUAL", "NOTEQUAL", "DISTINCT_FROM", "NOT_DISTINCT_FROM", "IN", "NOT_IN"}
+PLAIN_PATTERN: Final = re.compile(r"[\w^$|]+", re.ASCII)
+"""The patterns of `COLUMNS` that are evaluated here. They mean the same in Python as in DuckDB, and cannot be slow."""
+ANY_NAME: Final = "*"
+"""The name of an uncertain column whose real name is unknown."""
 
 
 def declared_types(column_list: str) -> dict[str, str]:
@@ -189,6 +197,11 @@ class _Value(NamedTuple):
     """The JSON column that it is, or is a part of."""
     is_member: bool = False
     """Whether it was taken from that column with the syntax for structs, as in `address.city`."""
+    is_uncertain: bool = False
+
+
+_UNKNOWN_COLUMNS: Final = _Value(ANY_NAME, is_uncertain=True)
+"""Columns that do not come from a topic, such as those of a table function."""
 
 
 def _topic_columns(layout: Layout) -> Iterator[_Value]:
@@ -249,7 +262,7 @@ class _Scope(NamedTuple):
         if node["type"] == "SELECT_NODE":
             sources = scope.source(node["from_table"])
             for item in node["select_list"]:
-                result += scope.extended([*sources, *result]).items(item, sources)
+                result += scope.extended([*sources, *result]).result_columns(item, sources)
             scope = scope.extended([*sources, *result])
             scope.visit([node[key] for key in ("where_clause", "group_expressions", "having", "qualify")])
         else:
@@ -265,6 +278,10 @@ class _Scope(NamedTuple):
         """Check a query that combines others, such as UNION, and return its result columns."""
         operands = node.get("children") or [node.get("left"), node.get("right")]
         branches = [self.query(operand) for operand in operands if operand]
+        candidates = list(chain.from_iterable(branches))
+        if any(value.is_uncertain for value in candidates):  # Any column may be combined with any other.
+            return [_merged(candidates)._replace(name=value.name, is_uncertain=True) for value in candidates]
+
         is_by_name = "BY_NAME" in node.get("setop_type", "")
 
         columns: dict[str | int, list[_Value]] = {}
@@ -275,27 +292,24 @@ class _Scope(NamedTuple):
 
     def sort_keys(self, expression: Node, result: list[_Value]) -> list[_Value]:
         """Return what an item of ORDER BY refers to: all result columns, one by position or name, or an expression."""
-        if expression["class"] == "STAR":
+        if expression["class"] == "STAR" and expression["expr"] is None:
             return result
+        if expression["class"] == "POSITIONAL_REFERENCE":
+            return _at_index(result, expression["index"] - 1)
         position = expression.get("literal", {}).get("text", "")
         if position.isdecimal():
-            return result[int(position) - 1 : int(position)]
+            return _at_index(result, int(position) - 1)
         scope = self.extended(result) if expression["class"] == "COLUMN_REF" else self
         return [scope.value(expression)]
 
     def source(self, source: Node) -> list[_Value]:
         """Check an item of FROM, and return its columns."""
         if source["type"] == "JOIN":
-            left = self.source(source["left"])
-            both = left + self.extended(left).source(source["right"])
-            self.extended(both).visit(source["condition"])
-            for name in map(fold, source["using_columns"]):
-                _refuse_comparison("EQUAL", [_unambiguous(column) for column in both if column.name == name])
-            return both
+            return self.join(source)
 
-        values: list[_Value] = []
+        values = [_UNKNOWN_COLUMNS]
         if source["type"] == "BASE_TABLE":
-            values = self.tables.get(fold(source["table_name"]), [])
+            values = self.tables.get(fold(source["table_name"]), values)
         elif source["type"] == "SUBQUERY":
             values = self.query(source["subquery"]["node"])
         elif source["type"] == "SHOW_REF" and source["query"]:
@@ -303,7 +317,7 @@ class _Scope(NamedTuple):
             if source["show_type"] == "SUMMARY":  # it shows each column's minimum and maximum
                 _refuse_order(described)
         elif source["type"] == "PIVOT":
-            values = self.source(source["source"])
+            values = [value._replace(is_uncertain=True) for value in self.source(source["source"])]
             self.extended(values).visit([source["aggregates"], source["pivots"]])
         else:
             self.visit(source.get("function") or source.get("values"))
@@ -311,19 +325,57 @@ class _Scope(NamedTuple):
         table = fold(source.get("alias") or source.get("table_name", ""))
         return [value._replace(table=table) for value in _renamed(values, source.get("column_name_alias", ()))]
 
-    def items(self, item: Node, sources: list[_Value]) -> list[_Value]:
-        """Return the result columns of a select item."""
-        if item["class"] != "STAR":
-            name = item["alias"] or item.get("column_names", [""])[-1]
-            return [self.value(item)._replace(name=fold(name), table="")]
+    def join(self, join: Node) -> list[_Value]:
+        """Check a join, and return its columns."""
+        left = self.source(join["left"])
+        right = self.extended(left).source(join["right"])
+        self.extended(left + right).visit(join["condition"])
 
-        replaced = {fold(entry["key"]): self.value(entry["value"]) for entry in item["replace_list"]}
-        renamed = {fold(entry["key"]["column"]): fold(entry["value"]) for entry in item["rename_list"]}
-        return [
-            replaced.get(column.name, column)._replace(name=renamed.get(column.name, column.name))
-            for column in sources
-            if fold(item["relation_name"]) in ("", column.table) and column.name not in map(fold, item["exclude_list"])
-        ]
+        shared_names = set(map(fold, join["using_columns"]))
+        if join["ref_type"] == "NATURAL":
+            shared_names = {column.name for column in left} & {column.name for column in right}
+        for name in sorted(shared_names):
+            _refuse_comparison("EQUAL", [_unambiguous(column) for column in left + right if column.name == name])
+
+        if join["join_type"] in ("SEMI", "ANTI"):
+            return left
+        if join["join_type"] in ("RIGHT", "FULL"):  # A shared column may have the value of the right side.
+            left = [_coalesced(column, right) if column.name in shared_names else column for column in left]
+        # `*` omits the right side's copy of a shared column, but `right.*` has it.
+        right = [column._replace(is_uncertain=True) if column.name in shared_names else column for column in right]
+        return left + right
+
+    def result_columns(self, item: Node, sources: list[_Value]) -> list[_Value]:
+        """Check an item of SELECT, and return the columns that it adds to the result."""
+        if item["class"] == "STAR":
+            return self.expand_star(item, sources)
+
+        value = self.value(item)._replace(table="")
+        stars = list(_stars(item))
+        if any(star["columns"] for star in stars):  # The expression is repeated for each column of `COLUMNS`.
+            return [value._replace(name=ANY_NAME, is_uncertain=True)]
+        if stars and item.get("function_name") != "count":  # A filter of names, such as `* LIKE 'a%'`.
+            return _candidates(self.expand_star(stars[0], sources), item["alias"])
+
+        name = item["alias"] or item.get("column_names", [""])[-1]
+        # `unnest` makes a column of each field of a struct.
+        return [value._replace(name=fold(name), is_uncertain=item.get("function_name") == "unnest")]
+
+    def expand_star(self, star: Node, sources: list[_Value]) -> list[_Value]:
+        """Return the columns that `*` or `COLUMNS(…)` selects from `sources`."""
+        table = fold(star["relation_name"])
+        columns = [column for column in sources if table in ("", column.table)]
+        if not columns:  # The fields of a struct, as in `address.*`.
+            return [_UNKNOWN_COLUMNS]
+        if star["expr"] is not None:
+            return _candidates(_matching(columns, star["expr"]), star["alias"])
+
+        excluded = [{"table": "", "column": name} for name in star["exclude_list"]] + star["qualified_exclude_list"]
+        columns = [column for column in columns if not any(_refers_to(key, column) for key in excluded)]
+        for entry in star["replace_list"]:
+            columns = _replaced(columns, fold(entry["key"]), self.value(entry["value"]))
+        columns = [column._replace(name=_new_name(column, star["rename_list"])) for column in columns]
+        return _candidates(columns, star["alias"]) if star["alias"] else columns
 
     def visit(self, tree: Any) -> list[_Value]:
         """Check the outermost expressions in a tree, and return their values."""
@@ -343,20 +395,28 @@ class _Scope(NamedTuple):
         match node["class"]:
             case "COLUMN_REF":
                 return self.column([fold(name) for name in node["column_names"]])
+            case "STAR":
+                return _merged(self.expand_star(node, self.values))
+            case "POSITIONAL_REFERENCE":
+                return _merged(_at_index(self.values, node["index"] - 1))
             case "CONSTANT":
                 return _Value(is_number=node.get("literal", {}).get("kind") in ("INTEGER", "NUMERIC"))
             case "PARAMETER":
                 return _Value(is_number=node["identifier"].lower() in self.numeric_parameters)
             case "SUBQUERY":
-                result = self.query(node["subquery"]["node"])[:1]
-                if node["child"]:
-                    _refuse_comparison(node["comparison_type"], [self.value(node["child"]), *result])
-                if node["subquery_type"] == "SCALAR":
-                    return _merged(result)
-                return _Value()
+                return self.subquery(node)
             case "FUNCTION" | "WINDOW":
                 return self.call(node)
         return self.operation(node)
+
+    def subquery(self, node: Node) -> _Value:
+        """Check a subquery that is used as an expression."""
+        result = _at_index(self.query(node["subquery"]["node"]), 0)
+        if node["child"]:
+            _refuse_comparison(node["comparison_type"], [self.value(node["child"]), *result])
+        if node["subquery_type"] == "SCALAR":
+            return _merged(result)
+        return _Value()
 
     def call(self, node: Node) -> _Value:
         """Check a function call."""
@@ -392,13 +452,15 @@ class _Scope(NamedTuple):
 
     def column(self, path: list[str]) -> _Value:
         """Resolve a name such as `amount`, `orders.amount` or `address.city`."""
-        value = next((column for column in self.values if [column.table, column.name] == path[:2]), None)
+        candidates = []
         members = path[2:]
-        if value is None:
-            value = next((column for column in self.values if column.name == path[0]), _Value())
+        if len(path) > 1:
+            candidates = _named([column for column in self.values if column.table == path[0]], path[1])
+        if not candidates:
+            candidates = _named(self.values, path[0])
             members = path[1:]
 
-        value = _unambiguous(value)
+        value = _unambiguous(_most_restricted(candidates))
         if value.json_column and members:
             return value._replace(is_member=True)
         return value
@@ -412,8 +474,97 @@ def _unambiguous(value: _Value) -> _Value:
 
 def _renamed(values: list[_Value], names: Sequence[str]) -> list[_Value]:
     """Apply a list of column aliases, as in `t(a, b)`. It may be shorter than the list of columns."""
-    renamed = [value._replace(name=fold(name), ambiguity=None) for value, name in zip(values, names, strict=False)]
-    return renamed + values[len(renamed) :]
+    renamed = [
+        _most_restricted(candidates)._replace(name=fold(name), ambiguity=None, is_uncertain=False)
+        for index, name in enumerate(names)
+        if (candidates := _at_index(values, index))
+    ]
+    return renamed + values[min(len(names), _certain_count(values)) :]
+
+
+def _certain_count(columns: Sequence[_Value]) -> int:
+    """Return how many columns precede the first uncertain one. Only their positions are known."""
+    return next((index for index, column in enumerate(columns) if column.is_uncertain), len(columns))
+
+
+def _at_index(columns: list[_Value], index: int) -> list[_Value]:
+    """Return the columns that may be at an index, which starts at 0."""
+    certain_count = _certain_count(columns)
+    return columns[index : index + 1] if index < certain_count else columns[certain_count:]
+
+
+def _named(columns: Iterable[_Value], name: str) -> list[_Value]:
+    """Return the columns that a name may refer to. The first certain one hides those after it."""
+    candidates = []
+    for column in columns:
+        if column.name in (name, ANY_NAME):
+            candidates.append(column)
+            if not column.is_uncertain:
+                break
+    return candidates
+
+
+def _most_restricted(candidates: Sequence[_Value]) -> _Value:
+    """Return the candidate with the most uses that are refused."""
+    restricted = [value for value in candidates if value.problem or value.ambiguity or value.json_column]
+    numbers = [value for value in candidates if value.is_number]  # They must not be compared with text.
+    return next(chain(restricted, numbers, candidates), _Value())
+
+
+def _coalesced(column: _Value, others: Iterable[_Value]) -> _Value:
+    """Return a column that may also have the values of the one with its name among `others`."""
+    either = _merged([column, *_named(others, column.name)])
+    return column._replace(is_number=either.is_number, problem=either.problem)
+
+
+def _stars(tree: Any) -> Iterator[Node]:
+    """Yield each outermost `*` or `COLUMNS(…)` of an expression, except those of its subqueries."""
+    if isinstance(tree, dict) and tree.get("class") == "STAR":
+        yield tree
+    elif isinstance(tree, dict) and tree.get("class") == "SUBQUERY":
+        yield from _stars(tree["child"])
+    else:
+        for part in children(tree):
+            yield from _stars(part)
+
+
+def _matching(columns: list[_Value], selector: Node) -> list[_Value]:
+    """Return the columns that `COLUMNS(selector)` may select: all of them, unless the selector is a plain pattern."""
+    pattern = selector.get("literal", {}).get("text", "")
+    if not PLAIN_PATTERN.fullmatch(pattern):
+        return columns
+    # An expression without an alias has no name here, but DuckDB gives it one.
+    return [column for column in columns if column.name in ("", ANY_NAME) or re.search(fold(pattern), column.name)]
+
+
+def _candidates(columns: Iterable[_Value], alias: str) -> list[_Value]:
+    """Mark columns as uncertain. An alias is a template for their new names, which are then unknown."""
+    return [column._replace(name=ANY_NAME if alias else column.name, is_uncertain=True) for column in columns]
+
+
+def _refers_to(key: Node, column: _Value) -> bool:
+    """Return whether a name in EXCLUDE or RENAME, with or without a table, refers to a column."""
+    return fold(key["column"]) == column.name and fold(key["table"]) in ("", column.table)
+
+
+def _new_name(column: _Value, rename_list: Iterable[Node]) -> str:
+    return next((fold(entry["value"]) for entry in rename_list if _refers_to(entry["key"], column)), column.name)
+
+
+def _replaced(columns: list[_Value], name: str, value: _Value) -> list[_Value]:
+    """Apply `REPLACE (value AS name)` to the columns of a star."""
+    candidates = [column for column in columns if column.name in (name, ANY_NAME)]
+    # Of several columns with that name, DuckDB keeps only one.
+    is_uncertain = len(candidates) > 1 or any(column.is_uncertain for column in candidates)
+    replacement = value._replace(name=name, is_uncertain=is_uncertain)
+
+    replaced = []
+    for column in columns:
+        if column.name in (name, ANY_NAME):
+            replaced.append(replacement)
+        if column.name != name:
+            replaced.append(column)
+    return replaced
 
 
 def _merged(values: Sequence[_Value]) -> _Value:

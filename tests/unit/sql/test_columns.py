@@ -392,3 +392,72 @@ def test_json_is_not_used_as_a_struct_or_a_list(store: kafkalite.Store) -> None:
             store.sql(f"SELECT {item} FROM t")
     query = "SELECT max(o.p::INT), max((l->>0)::INT), max(json_array_length(l)), count(o), max(o.s->>'$') FROM t"
     assert list(store.sql(query)) == [(10, 10, 2, 2, "abc")]
+
+
+def fill_amounts(store: kafkalite.Store) -> None:
+    """Create the topic `x`, whose `amount` is mixed, and `y`, which has only the ids."""
+    store.topic("x", value=kafkalite.JSON).append_many(
+        [{"id": 1, "amount": 9}, {"id": 2, "amount": 10}, {"id": 3, "amount": "n/a"}]
+    )
+    store.topic("y", value=kafkalite.JSON).append_many([{"id": 1}, {"id": 2}, {"id": 3}])
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT COLUMNS('amount') FROM x ORDER BY 1",
+        "SELECT COLUMNS('a.*t$') FROM x ORDER BY 1",
+        "SELECT COLUMNS(['amount', 'id']) FROM x ORDER BY 1",
+        "SELECT COLUMNS(lambda c: c = 'amount') FROM x ORDER BY 1",
+        "SELECT COLUMNS('^id$'), amount FROM x ORDER BY 2",
+        "SELECT COLUMNS('^(amount)$') AS \"new_\\1\" FROM x ORDER BY new_amount",
+        "SELECT COLUMNS('^id$|amount')::VARCHAR, amount FROM x ORDER BY 3",
+        "SELECT max(COLUMNS('amount')) FROM x",
+        "SELECT id FROM x ORDER BY COLUMNS('amount')",
+        "SELECT * LIKE 'am%' FROM x ORDER BY 1",
+        "SELECT * NOT SIMILAR TO 'id' FROM x ORDER BY 1",
+        "SELECT * EXCLUDE (x.id) FROM x ORDER BY 1",
+        "SELECT * RENAME (x.amount AS price) FROM x ORDER BY price",
+        "SELECT * FROM (SELECT * RENAME (a.amount AS n) FROM (SELECT 1 AS amount) a, x) ORDER BY amount",
+        "SELECT * REPLACE (0 AS id) FROM (SELECT id FROM y) a, x ORDER BY 2",
+        "SELECT * FROM (SELECT id FROM y) a JOIN (SELECT id, amount FROM x) b USING (id) ORDER BY 2",
+        "SELECT * FROM (SELECT id FROM y) a NATURAL JOIN (SELECT id, amount FROM x) b ORDER BY 2",
+        "SELECT * FROM (SELECT 'a' AS amount) a FULL JOIN x USING (amount) ORDER BY 1",
+        "SELECT *, a.amount FROM (SELECT id, amount FROM x) a SEMI JOIN y USING (id) ORDER BY 3",
+        "SELECT *, a.amount FROM (SELECT id, amount FROM x) a ANTI JOIN y ON false ORDER BY 3",
+        "SELECT * FROM range(1), x ORDER BY 3",
+        "SELECT unnest({'a': 1, 'b': 2}), amount FROM x ORDER BY 3",
+        "SELECT s.*, amount FROM (SELECT {'a': 1} AS s, amount FROM x) ORDER BY 2",
+        "SELECT amount FROM x ORDER BY #1",
+        "SELECT max(#2) FROM x",
+        "SELECT max(price) FROM (SELECT COLUMNS('a.*t$') FROM x) t(price)",
+        "SELECT 'a' AS price UNION ALL SELECT COLUMNS('a.*t$') FROM x ORDER BY price",
+    ],
+)
+def test_a_mixed_column_is_followed_through_a_star(store: kafkalite.Store, query: str) -> None:
+    fill_amounts(store)
+
+    with pytest.raises(QueryError, match="order numbers as text"):
+        list(store.sql(query))
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT COLUMNS('^id$') FROM x ORDER BY ALL",
+        "SELECT id, amount FROM x ORDER BY COLUMNS('^id$')",
+        "SELECT COLUMNS('.') FROM x ORDER BY id",
+        "SELECT id, COLUMNS('a.*t$') FROM x ORDER BY 1",
+        "SELECT * EXCLUDE (x.amount) FROM x ORDER BY ALL",
+        "SELECT * FROM x JOIN y USING (id) ORDER BY 1",
+        "SELECT * FROM y SEMI JOIN x USING (id) ORDER BY ALL",
+        "SELECT id FROM range(1) r(n), x ORDER BY n, id",
+        "SELECT id, count(x.*) FROM x GROUP BY id ORDER BY ALL",
+    ],
+)
+def test_a_star_does_not_keep_other_columns_from_being_ordered(store: kafkalite.Store, query: str) -> None:
+    fill_amounts(store)
+
+    rows = list(store.sql(query))
+
+    assert [row[0] for row in rows] == [1, 2, 3]
