@@ -157,6 +157,8 @@ class _Translator:
         self._pattern_seconds = 0.0
         self._patterns: set[str] = set()
         """The patterns that were found valid."""
+        self._validated = {id(document)}
+        """The subschemas that a metaschema has validated. `translate` does that for the root."""
         self._by_uri: dict[str, Any] = dict(self._documents)
         """What a `$ref` can name: the documents, and the subschemas that have an id or an anchor."""
         self._scopes: dict[int, _Scope] = {}
@@ -242,7 +244,17 @@ class _Translator:
 
         if id(target) not in self._scopes:
             self._index(target, scope)
+        # The target may be where no metaschema looks, such as under an unknown keyword.
+        self._check_subschema(target)
         return Constraint("allOf", None, (self._node(target),))
+
+    def _check_subschema(self, schema: Any) -> None:
+        """Validate a part of a new schema against the metaschema of its own draft, once. Raises `ValueError`."""
+        if not self._is_strict or not isinstance(schema, dict) or id(schema) in self._validated:
+            return
+        self._validated.add(id(schema))
+        scope = self._scopes.get(id(schema), _Scope("", None))
+        _check_form(schema, scope.draft or 7)
 
     def _constraints(self, whole: dict[str, Any]) -> Iterator[Constraint]:
         """Yield the constraints of a subschema. `whole` includes the keywords that its draft ignores."""
@@ -251,6 +263,8 @@ class _Translator:
         if self._is_strict and scope.draft is None:
             for part in _newer_subschemas(schema):
                 _check_form(part, 7)
+        if "$schema" in whole:  # The metaschema of the enclosing draft may not know this draft's keywords.
+            self._check_subschema(whole)
 
         if "$ref" in schema:
             yield self._reference(schema["$ref"], scope)
@@ -346,6 +360,7 @@ class _Translator:
         if prefix or others is not ANYTHING:
             yield Constraint("items", None, (*map(self._node, prefix), others))
         if "additionalItems" in schema and not is_tuple:  # it has no effect, but Confluent's registry compares it
+            self._check_subschema(schema["additionalItems"])  # The metaschema of 2020-12 lacks this keyword.
             yield Constraint("additionalItems", None, (self._node(schema["additionalItems"]),))
         if "contains" in schema:
             counts = _number(schema.get("minContains", 1)), float(schema.get("maxContains", math.inf))

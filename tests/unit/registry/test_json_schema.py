@@ -214,6 +214,37 @@ def test_a_keyword_binds_only_in_its_drafts(reader: Any, writer: Any, document: 
     assert json_schema.difference(parse(writer), parse(reader)) is None
 
 
+INVALID = {"multipleOf": 0}
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        {"$ref": "#/x", "x": INVALID},
+        {"$ref": "#/x", "x": {"items": {"type": "text"}}},
+        {"$ref": "#/x", "x": {"$ref": "#/y"}, "y": INVALID},
+        {"$ref": "#/default", "default": INVALID},
+        {"$ref": "urn:x", "x": INVALID | {"$id": "urn:x"}},
+        {"$ref": "other#/x"},
+        DRAFT_7 | {"$ref": "#/$defs/x", "$defs": {"x": INVALID}},
+        DRAFT_7 | {"allOf": [DRAFT_2020 | {"$id": "urn:x", "prefixItems": [INVALID]}]},
+        DRAFT_2020 | {"additionalItems": INVALID},
+    ],
+)
+def test_an_invalid_subschema_is_refused_where_the_metaschema_does_not_look(document: Any) -> None:
+    with pytest.raises(ValueError):
+        parse(document, other={"x": INVALID})
+
+
+def test_the_target_of_a_reference_is_validated_in_its_own_draft() -> None:
+    positive = {"minimum": 0, "exclusiveMinimum": True}
+    draft_4 = {"$schema": "http://json-schema.org/draft-04/schema#", "x": positive}
+
+    reader = parse(DRAFT_2020 | {"$ref": "other#/x"}, other=draft_4)
+
+    assert json_schema.difference(reader, parse({"exclusiveMinimum": 0})) is None
+
+
 def test_contains_evaluates_items_only_since_2020() -> None:
     assert json_schema.difference(parse(DRAFT_2019 | UNEVALUATED), parse(DRAFT_2020 | UNEVALUATED))
 
