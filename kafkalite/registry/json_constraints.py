@@ -20,8 +20,10 @@ from urllib.parse import unquote, urljoin
 
 import jsonschema_rs
 
-TYPES: Final = frozenset(("null", "boolean", "object", "array", "string", "integer", "number"))
-"""Disjoint types: here, `number` excludes the integers."""
+NON_INTEGER: Final = "number"
+"""The type of the numbers that are not integers. A schema's `"type": "number"` becomes this type and `integer`."""
+TYPES: Final = frozenset(("null", "boolean", "object", "array", "string", "integer", NON_INTEGER))
+"""Every JSON value has exactly one of these types."""
 SIZES: Final = {"Length": "string", "Items": "array", "Properties": "object"}
 """The type that each pair of keywords such as `minLength` and `maxLength` applies to."""
 MAX_PATTERN_CHARACTERS: Final = 10_000
@@ -59,8 +61,10 @@ class Constraint:
     """A keyword, or several that depend on each other.
 
     keyword          value                            nodes
-    type, enum       a set of types, or of `key`s
-    minimum …        the limit, and whether it is exclusive
+    type, enum       a set of types, or of `JsonValue`s
+    minimum …        a `Limit`
+    multipleOf       a `Fraction`
+    pattern          its text
     required         a set of names
     properties       names, and patterns              one for each of them, and one for other properties
     items                                             one for each position, and one for the remaining items
@@ -74,22 +78,39 @@ class Constraint:
     nodes: tuple[SchemaNode, ...] = ()
 
 
+class Limit(NamedTuple):
+    """A lower or upper limit of a number, or of a size such as a string's length."""
+
+    number: Fraction | float
+    """It is a float only if it is infinite."""
+    is_exclusive: bool = False
+
+
+class JsonValue(NamedTuple):
+    """A JSON value in a hashable form, in which 1 equals 1.0 but not true."""
+
+    kind: str
+    """One of `TYPES`."""
+    content: Any
+    """A `Fraction` for a number, a tuple of `JsonValue`s for an array, and sorted (name, value) pairs for an object."""
+
+
 ANYTHING: Final = SchemaNode()
 """Also stands for an absent keyword."""
 NOTHING: Final = SchemaNode([Constraint("type", frozenset())])
 
 
-def key(value: Any) -> tuple[str, Any]:
-    """Return the type of a JSON value, and a hashable form in which 1 equals 1.0 but not true."""
+def json_value(value: Any) -> JsonValue:
+    """Convert a value as `json.loads` returns it."""
     if isinstance(value, dict):
-        return "object", tuple(sorted((name, key(part)) for name, part in value.items()))
+        return JsonValue("object", tuple(sorted((name, json_value(part)) for name, part in value.items())))
     if isinstance(value, list):
-        return "array", tuple(map(key, value))
+        return JsonValue("array", tuple(map(json_value, value)))
     if type(value) in (int, float):
         number = _number(value)
-        kind = "integer" if number.denominator == 1 else "number"
-        return kind, number
-    return {bool: "boolean", str: "string"}.get(type(value), "null"), value
+        kind = "integer" if number.denominator == 1 else NON_INTEGER
+        return JsonValue(kind, number)
+    return JsonValue({bool: "boolean", str: "string"}.get(type(value), "null"), value)
 
 
 def _number(value: float) -> Fraction:
@@ -409,9 +430,9 @@ def _value_constraints(schema: Mapping[str, Any]) -> Iterator[Constraint]:
             types |= {"integer"}
         yield Constraint("type", types)
     if "enum" in schema:
-        yield Constraint("enum", frozenset(map(key, schema["enum"])))
+        yield Constraint("enum", frozenset(map(json_value, schema["enum"])))
     if "const" in schema:
-        yield Constraint("enum", frozenset([key(schema["const"])]))
+        yield Constraint("enum", frozenset([json_value(schema["const"])]))
     yield from _limit_constraints(schema)
     if "multipleOf" in schema:
         yield Constraint("multipleOf", _number(schema["multipleOf"]))
@@ -425,10 +446,10 @@ def _limit_constraints(schema: Mapping[str, Any]) -> Iterator[Constraint]:
     for keyword in ("minimum", "maximum"):
         exclusive = schema.get(f"exclusive{keyword.title()}", False)  # a flag in draft 4, and a limit in later ones
         if keyword in schema:
-            yield Constraint(keyword, (_number(schema[keyword]), exclusive is True))
+            yield Constraint(keyword, Limit(_number(schema[keyword]), is_exclusive=exclusive is True))
         if not isinstance(exclusive, bool):
-            yield Constraint(keyword, (_number(exclusive), True))
+            yield Constraint(keyword, Limit(_number(exclusive), is_exclusive=True))
 
     for keyword in (side + size for side in ("min", "max") for size in SIZES):
         if keyword in schema:
-            yield Constraint(keyword, (_number(schema[keyword]), False))
+            yield Constraint(keyword, Limit(_number(schema[keyword])))

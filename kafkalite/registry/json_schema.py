@@ -15,9 +15,21 @@ import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from fractions import Fraction
 from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 
-from kafkalite.registry.json_constraints import ANYTHING, NOTHING, SIZES, TYPES, Constraint, SchemaNode, key, matcher
+from kafkalite.registry.json_constraints import (
+    ANYTHING,
+    NON_INTEGER,
+    NOTHING,
+    SIZES,
+    TYPES,
+    Constraint,
+    JsonValue,
+    Limit,
+    SchemaNode,
+    json_value,
+    matcher,
+)
 from kafkalite.runtime.noop import never
 
 MAX_STEPS: Final = 200_000
@@ -25,7 +37,7 @@ MAX_STEPS: Final = 200_000
 
 Premises = tuple[Constraint, ...]
 
-_NUMBERS: Final = frozenset(("integer", "number"))
+_NUMBERS: Final = frozenset(("integer", NON_INTEGER))
 _APPLIES_TO: Final = {
     **dict.fromkeys(("minimum", "maximum", "multipleOf"), _NUMBERS),
     **{side + size: frozenset([kind]) for side in ("min", "max") for size, kind in SIZES.items()},
@@ -35,7 +47,8 @@ _APPLIES_TO: Final = {
 }
 _LIMITS: Final = (("minimum", "maximum"), *((f"min{size}", f"max{size}") for size in SIZES))
 _ONLY: Final = {kind: Constraint("type", frozenset([kind])) for kind in TYPES}
-_FINITE: Final = {"null": {key(None)}, "boolean": {key(True), key(False)}}
+_FINITE: Final = {"null": {json_value(None)}, "boolean": {json_value(True), json_value(False)}}
+"""All values of the types that have only a few."""
 _UNLISTED_PROPERTY: Final = (
     ": the other schema does not list this property and allows additional ones, so its documents may have any value "
     'there. Set "additionalProperties": false in every version (in Pydantic, extra="forbid"). If no document has such '
@@ -282,7 +295,7 @@ class _Proof:
         written = _having(premises, "items")
         constraints = (goal, *written)
         count = max(len(constraint.nodes) for constraint in constraints)
-        max_items = _bound(premises, "maxItems")[0]
+        max_items = _upper_limit(premises, "maxItems").number
         for index in range(int(min(count, max_items))):
             # The last node of a constraint applies to all remaining items.
             reader, *writers = (constraint.nodes[min(index, len(constraint.nodes) - 1)] for constraint in constraints)
@@ -328,26 +341,23 @@ def _required(premises: Premises) -> set[str]:
     return {name for premise in _having(premises, "required") for name in premise.value}
 
 
-def _values(premises: Premises) -> frozenset[Any] | None:
-    """Return the keys of the only values that are allowed, if the premises list them."""
+def _values(premises: Premises) -> frozenset[JsonValue] | None:
+    """Return the only values that are allowed, if the premises list them."""
     sets = [premise.value for premise in _having(premises, "enum")]
     return frozenset.intersection(*sets) if sets else None
 
 
-def _bound(premises: Premises, keyword: str, *, is_integer: bool = False) -> tuple[Any, bool]:
-    """Return the tightest limit, negated for a lower one so that less is tighter, and whether it is inclusive."""
-    sign = -1 if keyword.startswith("min") else 1
-    limits = [(sign * premise.value[0], not premise.value[1]) for premise in _having(premises, keyword)]
-    if is_integer:
-        limits = [(_integer_limit(limit, is_inclusive), True) for limit, is_inclusive in limits]
-    if keyword.startswith("min") and keyword != "minimum":  # a size is never negative
-        return min(limits, default=(0, True))
-    return min(limits, default=(math.inf, True))
+def _lower_limit(premises: Premises, keyword: str) -> Limit:
+    """Return the tightest limit that the premises have for a keyword such as `minimum` or `minLength`."""
+    limits: list[Limit] = [premise.value for premise in _having(premises, keyword)]
+    loosest = Limit(-math.inf) if keyword == "minimum" else Limit(Fraction(0))  # A size is never negative.
+    return max(limits, key=lambda limit: (limit.number, limit.is_exclusive), default=loosest)
 
 
-def _integer_limit(limit: Fraction, is_inclusive: bool) -> int:
-    """Return the greatest integer that an upper limit allows."""
-    return math.floor(limit) if is_inclusive else math.ceil(limit) - 1
+def _upper_limit(premises: Premises, keyword: str) -> Limit:
+    """Return the tightest limit that the premises have for a keyword such as `maximum` or `maxLength`."""
+    limits: list[Limit] = [premise.value for premise in _having(premises, keyword)]
+    return min(limits, key=lambda limit: (limit.number, not limit.is_exclusive), default=Limit(math.inf))
 
 
 def _types(premises: Premises) -> frozenset[str]:
@@ -355,16 +365,16 @@ def _types(premises: Premises) -> frozenset[str]:
     types = TYPES.intersection(*(premise.value for premise in _having(premises, "type")))
     values = _values(premises)
     if values is not None:
-        types &= {kind for kind, _ in values}
+        types &= {value.kind for value in values}
 
     # No value has a type whose limits contradict each other.
     keywords = {premise.keyword for premise in premises}
     for lower, upper in _LIMITS:
         if lower in keywords and upper in keywords:
-            negated_low, includes_low = _bound(premises, lower)
-            high, includes_high = _bound(premises, upper)
-            low = -negated_low
-            if low > high or (low == high and not (includes_low and includes_high)):
+            low = _lower_limit(premises, lower)
+            high = _upper_limit(premises, upper)
+            is_exclusive = low.is_exclusive or high.is_exclusive
+            if low.number > high.number or (low.number == high.number and is_exclusive):
                 types -= _APPLIES_TO[lower]
     return types
 
@@ -397,17 +407,17 @@ def _negation(choice: Constraint, index: int) -> Constraint:
     return Constraint("not", None, choice.nodes[:index] + choice.nodes[index + 1 :])
 
 
-def _exactly(value: tuple[str, Any]) -> SchemaNode:
-    """Return constraints that describe one value, given its key."""
+def _exactly(value: JsonValue) -> SchemaNode:
+    """Return constraints that describe one value."""
     kind, content = value
     # The keyword "value" marks premises that are already split by value.
     constraints = [Constraint("value"), Constraint("enum", frozenset([value]))]
     if kind in _NUMBERS:
-        constraints += [Constraint(keyword, (content, False)) for keyword in ("minimum", "maximum")]
+        constraints += [Constraint(keyword, Limit(content)) for keyword in ("minimum", "maximum")]
         constraints.append(Constraint("multipleOf", content))
     for size, sized_kind in SIZES.items():
         if sized_kind == kind:
-            constraints += [Constraint(side + size, (len(content), False)) for side in ("min", "max")]
+            constraints += [Constraint(side + size, Limit(Fraction(len(content)))) for side in ("min", "max")]
     if kind == "array":
         constraints.append(Constraint("items", None, (*map(_exactly, content), NOTHING)))
     if kind == "object":
@@ -417,27 +427,81 @@ def _exactly(value: tuple[str, Any]) -> SchemaNode:
     return SchemaNode(constraints)
 
 
+# Constraints without subschemas
+
+
 def _value_rule(goal: Constraint, premises: Premises, types: frozenset[str]) -> bool:
-    """Return whether a constraint without subschemas follows from the premises."""
-    values = _values(premises)
-    is_integer = "number" not in types
+    """Return whether a constraint without subschemas follows from the premises, which allow only these types."""
+    only_integers = NON_INTEGER not in types
     match goal.keyword:
         case "enum":
-            if values is None:
-                return all(kind in _FINITE and _FINITE[kind] <= goal.value for kind in types)
-            return all(value in goal.value for value in values if value[0] in types)
+            return _implies_enum(premises, goal.value, types)
         case "multipleOf":
-            factors = [premise.value for premise in _having(premises, "multipleOf")]
-            if is_integer:
-                factors.append(Fraction(1))
-            return any(factor % goal.value == 0 for factor in factors)
+            return _implies_multiple(premises, goal.value, only_integers=only_integers)
         case "pattern":
-            return values is not None and len(values) == 1 and _matches(goal.value, next(iter(values))[1])
+            return _implies_pattern(premises, goal.value)
         case "uniqueItems":
-            return bool(_bound(premises, "maxItems")[0] <= 1)
-        case keyword if keyword.startswith(("min", "max")):
-            return _bound(premises, keyword, is_integer=is_integer) <= _bound((goal,), keyword, is_integer=is_integer)
+            return _upper_limit(premises, "maxItems").number <= 1
+        case keyword if keyword.startswith("min"):
+            return _implies_minimum(_lower_limit(premises, keyword), goal.value, only_integers=only_integers)
+        case keyword if keyword.startswith("max"):
+            return _implies_maximum(_upper_limit(premises, keyword), goal.value, only_integers=only_integers)
     return False
+
+
+def _implies_enum(premises: Premises, accepted: frozenset[JsonValue], types: frozenset[str]) -> bool:
+    """Return whether the values that the premises allow can be listed, and are all accepted."""
+    values = _values(premises)
+    if values is None:
+        return all(kind in _FINITE and _FINITE[kind] <= accepted for kind in types)
+    return all(value in accepted for value in values if value.kind in types)
+
+
+def _implies_multiple(premises: Premises, divisor: Fraction, *, only_integers: bool) -> bool:
+    """Return whether every number that the premises allow is a multiple of `divisor`."""
+    factors = [premise.value for premise in _having(premises, "multipleOf")]
+    if only_integers:
+        factors.append(Fraction(1))
+    return any(factor % divisor == 0 for factor in factors)
+
+
+def _implies_pattern(premises: Premises, pattern: str) -> bool:
+    """Return whether the premises allow a single string, which matches. `_cases` splits an `enum` of several."""
+    values = _values(premises)
+    if values is None or len(values) != 1:
+        return False
+    (value,) = values
+    return _matches(pattern, value.content)
+
+
+def _implies_minimum(known: Limit, goal: Limit, *, only_integers: bool) -> bool:
+    """Return whether every number that one lower limit allows is also allowed by the goal."""
+    if known.number == -math.inf:
+        return False
+    if only_integers:
+        return _least_integer(known) >= _least_integer(goal)
+    if known.number == goal.number:
+        return known.is_exclusive or not goal.is_exclusive
+    return known.number > goal.number
+
+
+def _implies_maximum(known: Limit, goal: Limit, *, only_integers: bool) -> bool:
+    """Return whether every number that one upper limit allows is also allowed by the goal."""
+    if known.number == math.inf:
+        return False
+    if only_integers:
+        return _greatest_integer(known) <= _greatest_integer(goal)
+    if known.number == goal.number:
+        return known.is_exclusive or not goal.is_exclusive
+    return known.number < goal.number
+
+
+def _least_integer(lower: Limit) -> int:
+    return math.floor(lower.number) + 1 if lower.is_exclusive else math.ceil(lower.number)
+
+
+def _greatest_integer(upper: Limit) -> int:
+    return math.ceil(upper.number) - 1 if upper.is_exclusive else math.floor(upper.number)
 
 
 # Properties
