@@ -25,6 +25,10 @@ WAIT_SECONDS: Final = 1.0
 """How long a request waits for the first sample, or for one that includes the console's own last write."""
 STALL_SECONDS: Final = 5.0
 """How much longer than usual a sample may take before the page reports that the store is not responding."""
+STALL_FACTOR: Final = 2
+"""A sample's duration varies, so it may take this multiple of the usual one before `STALL_SECONDS` start to count."""
+MIN_POINT_FRACTION: Final = 0.25
+"""The shortest time between two points, as a fraction of `INTERVAL_SECONDS`."""
 HISTORY_POINTS: Final = 900
 """The number of points in the charts."""
 MAX_LAG_HISTORIES: Final = 200
@@ -44,6 +48,30 @@ class LiveSnapshot(NamedTuple):
     groups: dict[str, Row]
 
 
+class _Pace:
+    """Derives from the durations of successful samples how long the next may take, and how long to pause."""
+
+    def __init__(self) -> None:
+        self._durations: deque[float] = deque(maxlen=2)
+        """The last two, in seconds. The shorter is the usual duration, because an outage makes a single one long."""
+
+    def record(self, seconds: float) -> None:
+        self._durations.append(seconds)
+
+    def stall_seconds(self) -> float:
+        """Return how long a sample may take before it counts as stalled."""
+        if not self._durations:
+            # The first sample of a large store may take any time. The page says meanwhile that it is counting records.
+            return math.inf
+        return STALL_SECONDS + STALL_FACTOR * min(self._durations)
+
+    def min_pause_seconds(self) -> float:
+        """Return the pause that keeps sampling within `MAX_DUTY_CYCLE`."""
+        if len(self._durations) < 2:  # A single duration may be that of an outage.
+            return 0.0
+        return min(self._durations) / MAX_DUTY_CYCLE
+
+
 class Live:
     """The live metrics of a store. It samples while its `with` block runs."""
 
@@ -55,7 +83,7 @@ class Live:
         """The samples of the last two points. Rates are since the older one, so their interval is never very short."""
         self._error: str | None = None
         self._overdue_at = math.inf
-        """When the running sample counts as stalled."""
+        """When the running sample counts as stalled. It is infinite between samples."""
         self._changed = threading.Condition()
         self._requested = 1
         """Counts the requests for a sample: the first one, and each call of `refresh`."""
@@ -148,36 +176,52 @@ class Live:
     def _run(self) -> None:
         """Take samples until the `with` block ends, each after a pause or a call of `refresh`."""
         sampler = Sampler(self._store)
-        durations: deque[float] = deque(maxlen=2)  # the shorter one counts, since an outage makes a single one long
+        pace = _Pace()
         outage = Outage("reading the store's metrics", "kafkalite.console")
         while not self._is_stopping:
-            started = monotonic()
-            requested = self._requested
-            self._overdue_at = started + STALL_SECONDS + 2 * min(durations, default=math.inf)
-            try:
-                self._add(sampler.sample(started))
-                self._error = None
-                durations.append(monotonic() - started)
-                outage.end()
-            except Exception as error:  # noqa: BLE001  (neither an outage nor a bug may freeze every open page)
-                outage.fail(error)
-                is_expected = isinstance(error, kafkalite.KafkaliteError | OSError)
-                self._error = str(error) if is_expected else repr(error)
+            requested = self._requested  # The sample may miss a write whose `refresh` comes later.
+            self._take_sample(sampler, pace, outage)
+            self._complete_requests(requested)
+            self._wait_for_request(self._pause_seconds(pace))
 
-            pause = INTERVAL_SECONDS if self._history else INTERVAL_SECONDS / 4
-            if self._error is None and len(durations) > 1:
-                pause = max(pause, min(durations) / MAX_DUTY_CYCLE)
-            self._overdue_at = math.inf
+    def _take_sample(self, sampler: Sampler, pace: _Pace, outage: Outage) -> None:
+        """Add a sample, or record why that has failed. Meanwhile, `status` can tell whether it has stalled."""
+        started = monotonic()
+        self._overdue_at = started + pace.stall_seconds()
+        try:
+            self._add(sampler.sample(started))
+            self._error = None
+            pace.record(monotonic() - started)
+            outage.end()
+        except Exception as error:  # noqa: BLE001  (neither an outage nor a bug may freeze every open page)
+            outage.fail(error)
+            is_expected = isinstance(error, kafkalite.KafkaliteError | OSError)
+            self._error = str(error) if is_expected else repr(error)
+        self._overdue_at = math.inf
 
-            with self._changed:
-                self._completed = requested
-                self._changed.notify_all()
-                self._changed.wait_for(lambda: self._requested > self._completed, pause)
+    def _pause_seconds(self, pace: _Pace) -> float:
+        """Return the time until the next sample, unless `refresh` asks for one sooner."""
+        pause = INTERVAL_SECONDS
+        if not self._history:  # The charts are empty, so take their first point as soon as possible.
+            pause *= MIN_POINT_FRACTION
+        if self._error is not None:  # Notice the end of an outage soon, even if samples are slow.
+            return pause
+        return max(pause, pace.min_pause_seconds())
+
+    def _complete_requests(self, requested: int) -> None:
+        """Wake the calls of `snapshot` that wait for one of the first `requested` requests."""
+        with self._changed:
+            self._completed = requested
+            self._changed.notify_all()
+
+    def _wait_for_request(self, seconds: float) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: self._requested > self._completed, seconds)
 
     def _add(self, now: Sample) -> None:
         """Make a sample the current snapshot, and add it to the charts' history if it is a point."""
         bases = self._bases
-        is_point = bool(bases) and now.time - bases[-1].time >= INTERVAL_SECONDS / 4
+        is_point = bool(bases) and now.time - bases[-1].time >= INTERVAL_SECONDS * MIN_POINT_FRACTION
         if is_point or not bases:
             bases.append(now)
 
