@@ -405,13 +405,26 @@ class KafkaMember:
 
         if not self.uncommitted(self.positions).keys().isdisjoint(keys):
             self.has_forfeited = True
+
+        # This order matters, because `_apply_pauses` resumes only the partitions that are still in `owned`.
+        self._end_pauses(keys)
+        self._forget(keys)
+
+    def _end_pauses(self, keys: list[PartitionKey]) -> None:
+        """Resume released partitions in the library, where they could otherwise still be paused when they come back."""
         self.paused.difference_update(keys)
         self._suspended.difference_update(keys)
         self._out_of_range.difference_update(keys)
         self._first_turn = None
         if not self._is_leaving:
-            self._apply_pauses()  # otherwise a partition could still be paused when it comes back
+            self._apply_pauses()
 
+    def _forget(self, keys: list[PartitionKey]) -> None:
+        """Drop the positions and the fetched records of released partitions.
+
+        They stay in `busy` and `sought`, which a pool's worker empties when it is done with them. They also stay in
+        `_unchecked`, so that `_check_ids` still finds out whether their topics were replaced, and then empties it.
+        """
         for key in keys:
             for table in (self.owned, self.positions, self.seek_offsets, self._committed, self._ends, self._delivered):
                 table.pop(key, None)
