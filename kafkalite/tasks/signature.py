@@ -101,11 +101,7 @@ class Signature:
         """Return the names of the parameters that every call is known to need."""
         if self.is_decorated:
             return []
-        return [
-            parameter.name
-            for parameter in self._signature.parameters.values()
-            if parameter.default is Parameter.empty and parameter.kind not in _VARIADIC
-        ]
+        return _without_default(self._signature)
 
     def check_parameter_types(self) -> None:
         """Raise `ConfigError` if the annotation of a required parameter is not supported."""
@@ -180,7 +176,8 @@ class Signature:
             for skipped_count in range(1, max_skipped + 1 if args else 0):
                 bindings[skipped_count] = self._bind(args, kwargs, skipped_count)
 
-        candidates: list[bytes] = []
+        # The stored calls that fit, by their `skipped_count`. Those with more typed arguments come first.
+        candidates: dict[int, bytes] = {}
         errors: list[Exception] = []
         for skipped_count in sorted(bindings, key=lambda count: _count_untyped(bindings[count])):
             try:
@@ -190,22 +187,35 @@ class Signature:
             else:
                 stored.skipped_count = skipped_count
                 stored.positional_count = len(args)
-                candidates.append(msgspec.json.encode(stored))
+                candidates[skipped_count] = msgspec.json.encode(stored)
 
         if not candidates:
             # A parameter of an unsupported type is probably the decorator's, so a mismatch is the better explanation.
             raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
-        return self._most_faithful(candidates, args)
+
+        # Most decorators supply nothing, and a deploy relies on the stored names. So a call that the function itself
+        # would accept keeps its parameters, unless only later ones have the types that restore its arguments.
+        if 0 in candidates and _is_complete(bindings[0]):
+            is_best_typed = next(iter(candidates)) == 0
+            if is_best_typed or self._restores(candidates[0], args):
+                return candidates[0]
+        return self._most_faithful(list(candidates.values()), args)
 
     def _most_faithful(self, candidates: list[bytes], args: list[Any]) -> bytes:
         """Prefer a stored call that keeps the types of `args`: the wrong parameter could turn 1 into 1.0."""
         if len(candidates) > 1:
             for candidate in candidates:
-                with suppress(DeserializationError):
-                    restored_args, _ = self.decode_arguments(candidate)
-                    if repr(restored_args) == repr(args):
-                        return candidate
+                if self._restores(candidate, args):
+                    return candidate
         return candidates[0]
+
+    def _restores(self, stored_call: bytes, args: list[Any]) -> bool:
+        """Return whether a worker would get these positional arguments from a stored call, with the same types."""
+        try:
+            restored_args, _ = self.decode_arguments(stored_call)
+        except DeserializationError:
+            return False
+        return repr(restored_args) == repr(args)
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], skipped_count: int = 0) -> BoundArguments:
         """Match arguments to parameters. A decorator is assumed to supply the first `skipped_count` ones."""
@@ -361,6 +371,19 @@ def _split(bound: BoundArguments, max_positional: int | None) -> tuple[list[Any]
         return args, bound.kwargs
     named_args = list(zip(bound.signature.parameters, args, strict=False))
     return args[:max_positional], dict(named_args[max_positional:]) | bound.kwargs
+
+
+def _without_default(signature: inspect.Signature) -> list[str]:
+    """Return the names of the parameters that need an argument."""
+    return [
+        parameter.name
+        for parameter in signature.parameters.values()
+        if parameter.default is Parameter.empty and parameter.kind not in _VARIADIC
+    ]
+
+
+def _is_complete(bound: BoundArguments) -> bool:
+    return all(name in bound.arguments for name in _without_default(bound.signature))
 
 
 def _count_untyped(bound: BoundArguments) -> int:

@@ -10,6 +10,7 @@ from kafkalite.errors import (
     SerializationError,
 )
 from kafkalite.tasks import TaskContext, Tasks
+from kafkalite.tasks.signature import Signature
 from tests.unit.tasks.kit import declare
 
 DAY = date(2013, 1, 2)
@@ -102,3 +103,36 @@ def test_an_argument_does_not_get_the_type_of_another_parameter(app: Tasks) -> N
     app.run_due()
 
     assert result.get(0) == "1"
+
+
+def test_a_complete_call_is_converted_by_its_own_parameters(app: Tasks) -> None:
+    def purge(days: float = 30, limit: int = 1000) -> str:
+        return repr((days, limit))
+
+    result = declare(app, pass_through(purge)).enqueue(90)
+
+    app.run_due()
+
+    assert result.get(0) == "(90.0, 1000)"
+
+
+def purge_typed(days: float = 30, limit: int = 1000) -> str:
+    return f"{days:g} days, at most {limit}"
+
+
+def purge_untyped(days: Any = 30, limit: int = 1000) -> str:
+    return f"{days:g} days, at most {limit}"
+
+
+def purge_with_option(days: float = 30, is_dry: bool = False, limit: int = 1000) -> str:
+    return f"{days:g} days, at most {limit}"
+
+
+@pytest.mark.parametrize("old", [purge_typed, purge_untyped])
+@pytest.mark.parametrize("new", [purge_typed, pass_through(purge_with_option)], ids=["undecorated", "extended"])
+def test_an_argument_keeps_its_parameter_in_a_deploy(old: Any, new: Any) -> None:
+    stored = Signature("purge", pass_through(old), takes_context=False).encode_arguments([90], {})
+
+    args, kwargs = Signature("purge", new, takes_context=False).decode_arguments(stored)
+
+    assert new(*args, **kwargs) == "90 days, at most 1000"
