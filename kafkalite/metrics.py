@@ -60,8 +60,8 @@ FAMILIES: Final = {
     "kafkalite_consumergroup_oldest_record_age_seconds": ("gauge", "Age of a topic's oldest unprocessed record."),
     "kafkalite_consumergroup_stalled_seconds": ("gauge", "Time without progress if a group is stalled; otherwise 0."),
     "kafkalite_tasks_waiting": ("gauge", "Tasks that are due, and that no worker has taken."),
-    "kafkalite_tasks_failed": ("gauge", "Tasks that have failed, until they are retried or expire; capped at 10,000."),
-    "kafkalite_tasks_failed_capped": ("gauge", "1 if more tasks have failed than kafkalite_tasks_failed counts."),
+    "kafkalite_tasks_failed": ("gauge", "Failed tasks, among the newest 10,000 failures and retries."),
+    "kafkalite_tasks_failed_capped": ("gauge", "1 if kafkalite_tasks_failed is only a lower bound."),
     "kafka_log_logflushstats_logflushrateandtimems": (
         "summary",
         "Number of flushes, and their duration in milliseconds.",

@@ -127,11 +127,11 @@ groups:
         annotations:
           summary: "{{ $labels.prefix }} has {{ $value }} newly failed tasks. Run kafkalite tasks list."
       - alert: KafkaliteTooManyFailedTasks
-        # KafkaliteTasksFailed cannot notice new failures while their count is at its cap.
+        # KafkaliteTasksFailed can miss a new failure while the count is capped, because it may displace an old one.
         expr: max by (job, prefix) (kafkalite_tasks_failed_capped{job=~"kafkalite.*"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.prefix }} has too many failed tasks to count new ones. Run kafkalite tasks list."
+          summary: "{{ $labels.prefix }} has too many failures and retries to count. Run kafkalite tasks list."
       - alert: KafkaliteTasksWaiting
         expr: max by (job, prefix) (kafkalite_tasks_waiting{job=~"kafkalite.*"}) > 0
         for: 15m

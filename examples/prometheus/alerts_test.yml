@@ -335,7 +335,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: kafkalite-shop, prefix: tasks}
             exp_annotations:
-              summary: tasks has too many failed tasks to count new ones. Run kafkalite tasks list.
+              summary: tasks has too many failures and retries to count. Run kafkalite tasks list.
   - name: a queue that never empties
     interval: 1m
     input_series:

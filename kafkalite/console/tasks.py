@@ -1,6 +1,6 @@
 """The page of background tasks."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter
 from typing import Final, Literal
@@ -33,29 +33,39 @@ class TaskOperations:
 
         tasks = self._open(prefix or prefixes[0])
         backlog = counting.estimated_backlog(tasks.topics)
-        is_ready_estimated = backlog > counting.MAX_COUNTED
+        ready = counting.ready_tasks(tasks.topics) if backlog <= counting.MAX_COUNTED else None
+        running = list(tasks.find("RUNNING"))
         failed_count, is_failed_capped = counting.capped_failed_count(tasks.topics)
         counts = {
-            "READY": backlog if is_ready_estimated else len(list(tasks.find("READY"))),
-            "RUNNING": len(list(tasks.find("RUNNING"))),
+            "READY": backlog if ready is None else len(ready),
+            "RUNNING": len(running),
             "SUCCESSFUL": len(tasks.topics.result_offsets("SUCCESSFUL")),
             "FAILED": failed_count,
         }
 
-        if status == "READY" and is_ready_estimated:
-            states = _last_in_queues(tasks, name or None)
+        states: Iterable[TaskState]
+        if status == "READY":
+            states = _last_in_queues(tasks) if ready is None else ready
+            is_list_partial = ready is None
+        elif status == "RUNNING":
+            states = running
+            is_list_partial = False
         else:
-            states = tasks.find(status, name=name or None)
+            states = tasks.topics.finished(status, max_records=counting.MAX_COUNTED)
+            is_list_partial = len(tasks.topics.result_offsets(status)) > counting.MAX_COUNTED
+
+        selected = (state for state in states if state.status == status and has_name(state, name or None))
         rows = [
             [task.id, task.name[:200], task.time.isoformat(), task.reason[:300], task.is_canceled]
-            for task in islice(states, MAX_LISTED)
+            for task in islice(selected, MAX_LISTED)
         ]
         return {
             "prefixes": prefixes,
             "prefix": tasks.prefix,
             "counts": counts,
-            "is_ready_estimated": is_ready_estimated,
+            "is_ready_estimated": ready is None,
             "is_failed_capped": is_failed_capped,
+            "is_list_partial": is_list_partial,
             "rows": rows,
         }
 
@@ -75,8 +85,8 @@ class TaskOperations:
         return len([task_id for task_id in ids if tasks.cancel(task_id)])
 
 
-def _last_in_queues(tasks: TaskStore, name: str | None) -> Iterator[TaskState]:
-    """Yield the READY tasks among the last `MAX_LISTED` of each queue, newest first, without reading the backlog."""
+def _last_in_queues(tasks: TaskStore) -> Iterator[TaskState]:
+    """Yield the unfinished tasks among the last `MAX_LISTED` of each queue, newest first."""
     records = []
     for queue in tasks.topics.existing_queues():
         start = max(queue.beginning_offsets()[0], queue.end_offsets()[0] - MAX_LISTED)
@@ -86,5 +96,5 @@ def _last_in_queues(tasks: TaskStore, name: str | None) -> Iterator[TaskState]:
     # A task that was retried can have several records.
     for task_id in dict.fromkeys(map(topics.id_of, records)):
         task = tasks.unfinished(task_id)
-        if task is not None and task.state.status == "READY" and has_name(task.state, name):
+        if task is not None:
             yield task.state

@@ -174,9 +174,24 @@ class TaskTopics:
         topic = self.results[status]
         return range(topic.offsets_for_time(oldest - MILLISECOND)[0], topic.end_offsets()[0])
 
-    def finished(self, status: Status, since: datetime | None = None) -> Iterator[TaskState]:
-        """Read a topic of results backward. A tombstone there means that the task was retried."""
+    def finished(
+        self, status: Status, since: datetime | None = None, max_records: int | None = None
+    ) -> Iterator[TaskState]:
+        """Yield the states in `result_records`."""
+        for record in self.result_records(status, since, max_records):
+            yield decode(id_of(record), record.value, (status,))
+
+    def result_records(
+        self, status: Status, since: datetime | None = None, max_records: int | None = None
+    ) -> Iterator[Record[bytes, Any]]:
+        """Read a topic of results backward, and skip the tasks that a tombstone marks as retried.
+
+        `max_records` limits the records that are read, including the skipped ones.
+        """
         offsets = self.result_offsets(status, since)
+        if max_records is not None:
+            offsets = offsets[-max_records:]
+
         retried_keys = set()
         with suppress(OffsetOutOfRangeError):  # The other results have just expired.
             for end in range(offsets.stop, offsets.start, -PAGE_RECORDS):
@@ -186,7 +201,7 @@ class TaskTopics:
                     if record.value is None:
                         retried_keys.add(record.key)
                     elif record.key not in retried_keys:
-                        yield decode(id_of(record), record.value, (status,))
+                        yield record
 
     # Bookkeeping entries
 

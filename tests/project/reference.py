@@ -484,10 +484,16 @@ LIMITS = (
         "the oldest are dropped",
     ),
     Limit(
-        "ready or failed tasks that the console and metrics count",
+        "queued tasks, results, or failures and retries that the console and metrics read",
         "kafkalite.tasks.counting:MAX_COUNTED",
         "",
-        "the number is marked as estimated or capped",
+        "the number is marked as an estimate (ready tasks) or a lower bound (failed tasks)",
+    ),
+    Limit(
+        "records of `PREFIX.unfinished` that the console reads",
+        "kafkalite.tasks.counting:MAX_STATES_READ",
+        "",
+        "the number of ready tasks is marked as an estimate",
     ),
     Limit(
         "immediate reruns of a task after conflicts",

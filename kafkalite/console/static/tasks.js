@@ -59,7 +59,7 @@ export function show(container, route) {
     const tasks = rows.map(([id, name, at, reason, isCanceled]) => ({ id, name, at, reason, isCanceled }));
     drawTabs(prefixes, prefix, page);
     drawTools(prefix, tasks);
-    drawList(prefix, tasks, status === "READY" && page.is_ready_estimated);
+    drawList(prefix, tasks, page.is_list_partial);
   }
 
   function drawTabs(prefixes, prefix, page) {
@@ -104,9 +104,12 @@ export function show(container, route) {
       [isFinished ? "Finished" : "Enqueued", (task) => time(task.at)],
       ["ID", (task) => code(task.id), "wide"],
     ];
-    const scope = isPartial
-      ? `Too many tasks are ready to read them all. Only the last ${MAX_LISTED} of each queue were searched. `
-      : `These are the newest ${MAX_LISTED}. `;
+    let scope = `These are the newest ${MAX_LISTED}. `;
+    if (isPartial && !isFinished) {
+      scope = `There are too many tasks to read them all. Only the last ${MAX_LISTED} of each queue were searched. `;
+    } else if (isPartial && tasks.length < MAX_LISTED) {
+      scope = "There are too many results to read them all. Only the newest were searched. ";
+    }
     patch(
       list,
       table(columns, tasks, (task) => open(route, prefix, task.id).catch(showError)),
@@ -119,7 +122,7 @@ export function show(container, route) {
 function countText(page, status) {
   const text = count(page.counts[status]);
   if (status === "READY" && page.is_ready_estimated) return `about ${text}`;
-  if (status === "FAILED" && page.is_failed_capped) return `over ${text}`;
+  if (status === "FAILED" && page.is_failed_capped) return `at least ${text}`;
   return text;
 }
 

@@ -3,11 +3,13 @@
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
+from typing import Literal
 
 import pytest
 
 from kafkalite.console.tasks import TaskOperations
 from kafkalite.tasks import Tasks
+from tests.kit.cost import assert_flat, metered
 from tests.unit.tasks.kit import declare, lose_worker
 
 
@@ -63,3 +65,46 @@ def test_many_failures_are_capped_and_are_no_backlog(tmp_path: Path, monkeypatch
         assert page["counts"] == {"READY": 1, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 2}
         assert page["is_failed_capped"]
         assert not page["is_ready_estimated"]
+
+
+@pytest.mark.parametrize(("status", "name"), [("READY", ""), ("RUNNING", ""), ("FAILED", ""), ("FAILED", "other")])
+def test_the_cost_does_not_grow_with_retried_tasks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: Literal["READY", "RUNNING", "FAILED"], name: str
+) -> None:
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_COUNTED", 4)
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_STATES_READ", 4)
+    with metered() as cost_of, closing(Tasks(tmp_path / "jobs.klite")) as app:
+        page = TaskOperations(app.store)
+        topics = app.task_store.topics
+        costs = []
+
+        # A task that has been retried, and has then finished, leaves a record and a tombstone in both topics.
+        for task_count in (10, 200):
+            for number in range(task_count):
+                for topic in (topics.states, topics.results["FAILED"]):
+                    topic.append(b"{}", key=b"%d" % number)
+                    topic.append(None, key=b"%d" % number)
+            page.tasks(status, "", name)
+            costs.append(cost_of(lambda: page.tasks(status, "", name)))
+
+        assert_flat(*costs, slack=500)  # A lookup by time scans a few index rows.
+
+
+def test_a_capped_page_has_the_newest_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_COUNTED", 3)
+    monkeypatch.setattr("kafkalite.tasks.counting.MAX_STATES_READ", 3)
+    with closing(Tasks(tmp_path / "jobs.klite")) as app:
+        task = declare(app, lambda: 1)
+        oldest, retried, newest = (task.enqueue() for _ in range(3))
+        oldest.cancel()
+        retried.cancel()
+        retried.retry()
+        newest.cancel()
+
+        page = TaskOperations(app.store).tasks("FAILED", "", "")
+
+        assert page["counts"]["FAILED"] == 1
+        assert page["is_failed_capped"]
+        assert page["is_ready_estimated"]
+        assert page["is_list_partial"]
+        assert [row[0] for row in page["rows"]] == [newest.id]
