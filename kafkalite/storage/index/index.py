@@ -419,7 +419,8 @@ class Index:
             self.ensure_reserve()
             return
 
-        # If another process has already extended the file, mapping all of it may be enough.
+        # `size` is that of the map, and `length` that of the file. `fit` extends the file, and maps all of it. That may
+        # be enough without an increment, if another process has already extended the file.
         is_file_full = self.map.size() >= self.map.length()
         increment = 0
         if is_file_full and not self._wait_for_free_pages():
