@@ -3,6 +3,9 @@
 Arguments are checked strictly, because nothing has happened yet. They are stored as `[args, kwargs]`, by name wherever
 Python permits. So a deploy may reorder parameters, or add one with a default. `_Arguments` has the optional elements.
 
+A decorator may supply leading parameters, so a positional argument may fit several of them. Such an *ambiguous call*
+is stored by position, and a worker refuses it if a deploy has moved any of those parameters.
+
 A return value arrives after the work, so it is stored even if it does not match its annotation. If it cannot be
 stored, `{"$not_stored": "the reason"}` takes its place. Both are errors only for whoever reads the result.
 """
@@ -38,7 +41,7 @@ _VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 class _Arguments(msgspec.Struct, array_like=True):
-    """The stored form of a call: a JSON array of these fields, of which the last three are optional."""
+    """The stored form of a call: a JSON array of these fields, of which all but the first two are optional."""
 
     args: list[Raw]
     kwargs: dict[str, Raw]
@@ -48,6 +51,8 @@ class _Arguments(msgspec.Struct, array_like=True):
     """With a decorator, how many leading parameters were left for it to supply."""
     positional_count: int | None = None
     """With a decorator, how many arguments were passed by position. It gets them in the same way."""
+    leading_parameters: list[str] = []
+    """For an ambiguous call, the names of the parameters up to the last one that a positional argument may be for."""
 
 
 _decode_arguments: Final = msgspec.json.Decoder(_Arguments).decode
@@ -101,7 +106,11 @@ class Signature:
         """Return the names of the parameters that every call is known to need."""
         if self.is_decorated:
             return []
-        return _without_default(self._signature)
+        return [
+            parameter.name
+            for parameter in self._signature.parameters.values()
+            if parameter.default is Parameter.empty and parameter.kind not in _VARIADIC
+        ]
 
     def check_parameter_types(self) -> None:
         """Raise `ConfigError` if the annotation of a required parameter is not supported."""
@@ -176,8 +185,8 @@ class Signature:
             for skipped_count in range(1, max_skipped + 1 if args else 0):
                 bindings[skipped_count] = self._bind(args, kwargs, skipped_count)
 
-        # The stored calls that fit, by their `skipped_count`. Those with more typed arguments come first.
-        candidates: dict[int, bytes] = {}
+        # The stored calls that fit. Those with more typed arguments come first.
+        candidates: list[_Arguments] = []
         errors: list[Exception] = []
         for skipped_count in sorted(bindings, key=lambda count: _count_untyped(bindings[count])):
             try:
@@ -187,35 +196,29 @@ class Signature:
             else:
                 stored.skipped_count = skipped_count
                 stored.positional_count = len(args)
-                candidates[skipped_count] = msgspec.json.encode(stored)
+                candidates.append(stored)
 
         if not candidates:
             # A parameter of an unsupported type is probably the decorator's, so a mismatch is the better explanation.
             raise next((error for error in errors if isinstance(error, SerializationError)), errors[0])
+        if len(candidates) == 1:
+            return msgspec.json.encode(candidates[0])
 
-        # Most decorators supply nothing, and a deploy relies on the stored names. So a call that the function itself
-        # would accept keeps its parameters, unless only later ones have the types that restore its arguments.
-        if 0 in candidates and _is_complete(bindings[0]):
-            is_best_typed = next(iter(candidates)) == 0
-            if is_best_typed or self._restores(candidates[0], args):
-                return candidates[0]
-        return self._most_faithful(list(candidates.values()), args)
+        # The call is ambiguous. A guessed name would let a deploy pass the value to the wrong parameter.
+        stored = self._most_faithful(candidates, args)
+        stored.args, stored.kwargs = _split(bindings[stored.skipped_count], len(args))
+        reached_count = max(candidate.skipped_count for candidate in candidates) + len(args)
+        stored.leading_parameters = list(self._signature.parameters)[:reached_count]
+        return msgspec.json.encode(stored)
 
-    def _most_faithful(self, candidates: list[bytes], args: list[Any]) -> bytes:
+    def _most_faithful(self, candidates: list[_Arguments], args: list[Any]) -> _Arguments:
         """Prefer a stored call that keeps the types of `args`: the wrong parameter could turn 1 into 1.0."""
-        if len(candidates) > 1:
-            for candidate in candidates:
-                if self._restores(candidate, args):
+        for candidate in candidates:
+            with suppress(DeserializationError):
+                restored_args, _ = self.decode_arguments(msgspec.json.encode(candidate))
+                if repr(restored_args) == repr(args):
                     return candidate
         return candidates[0]
-
-    def _restores(self, stored_call: bytes, args: list[Any]) -> bool:
-        """Return whether a worker would get these positional arguments from a stored call, with the same types."""
-        try:
-            restored_args, _ = self.decode_arguments(stored_call)
-        except DeserializationError:
-            return False
-        return repr(restored_args) == repr(args)
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], skipped_count: int = 0) -> BoundArguments:
         """Match arguments to parameters. A decorator is assumed to supply the first `skipped_count` ones."""
@@ -266,6 +269,8 @@ class Signature:
     def decode_arguments(self, data: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Restore the `args` and `kwargs` of a call, or raise if the function no longer takes them."""
         stored = _decode_arguments(data)
+        if stored.leading_parameters:
+            self._check_positions(stored.leading_parameters)
         bound = self._bind(stored.args, stored.kwargs, stored.skipped_count)
         _convert(bound, self._decode_without_loss)
 
@@ -273,6 +278,15 @@ class Signature:
             for path, model in _models(bound.arguments, ""):
                 model.model_fields_set.difference_update(stored.unset.get(path, ()))
         return _split(bound, stored.positional_count)
+
+    def _check_positions(self, old_names: list[str]) -> None:
+        """Refuse an ambiguous call if its leading parameters are no longer at their positions."""
+        names = list(self._signature.parameters)
+        if names[: len(old_names)] != old_names:
+            raise DeserializationError(
+                f"the decorated task {self._name} was enqueued with positional arguments for the parameters "
+                f"({', '.join(old_names)}), which have moved: restore them, and add new ones at the end"
+            )
 
     def _decode_without_loss(self, name: str, data: Raw) -> Any:
         """Decode an argument, and refuse it if that drops a field, which another version of the code has sent."""
@@ -371,19 +385,6 @@ def _split(bound: BoundArguments, max_positional: int | None) -> tuple[list[Any]
         return args, bound.kwargs
     named_args = list(zip(bound.signature.parameters, args, strict=False))
     return args[:max_positional], dict(named_args[max_positional:]) | bound.kwargs
-
-
-def _without_default(signature: inspect.Signature) -> list[str]:
-    """Return the names of the parameters that need an argument."""
-    return [
-        parameter.name
-        for parameter in signature.parameters.values()
-        if parameter.default is Parameter.empty and parameter.kind not in _VARIADIC
-    ]
-
-
-def _is_complete(bound: BoundArguments) -> bool:
-    return all(name in bound.arguments for name in _without_default(bound.signature))
 
 
 def _count_untyped(bound: BoundArguments) -> int:

@@ -6,9 +6,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite.errors import (
-    SerializationError,
-)
+from kafkalite.errors import DeserializationError, SerializationError
 from kafkalite.tasks import TaskContext, Tasks
 from kafkalite.tasks.signature import Signature
 from tests.unit.tasks.kit import declare
@@ -105,17 +103,6 @@ def test_an_argument_does_not_get_the_type_of_another_parameter(app: Tasks) -> N
     assert result.get(0) == "1"
 
 
-def test_a_complete_call_is_converted_by_its_own_parameters(app: Tasks) -> None:
-    def purge(days: float = 30, limit: int = 1000) -> str:
-        return repr((days, limit))
-
-    result = declare(app, pass_through(purge)).enqueue(90)
-
-    app.run_due()
-
-    assert result.get(0) == "(90.0, 1000)"
-
-
 def purge_typed(days: float = 30, limit: int = 1000) -> str:
     return f"{days:g} days, at most {limit}"
 
@@ -124,15 +111,39 @@ def purge_untyped(days: Any = 30, limit: int = 1000) -> str:
     return f"{days:g} days, at most {limit}"
 
 
-def purge_with_option(days: float = 30, is_dry: bool = False, limit: int = 1000) -> str:
+def purge_with_last_option(days: float = 30, limit: int = 1000, is_dry: bool = False) -> str:
     return f"{days:g} days, at most {limit}"
 
 
+def after_deploy(old: Any, new: Any, *args: Any) -> Any:
+    """Store a call of one version of a function, and run it in another."""
+    stored = Signature("purge", old, takes_context=False).encode_arguments(args, {})
+    restored_args, restored_kwargs = Signature("purge", new, takes_context=False).decode_arguments(stored)
+    return new(*restored_args, **restored_kwargs)
+
+
 @pytest.mark.parametrize("old", [purge_typed, purge_untyped])
-@pytest.mark.parametrize("new", [purge_typed, pass_through(purge_with_option)], ids=["undecorated", "extended"])
+@pytest.mark.parametrize("new", [purge_typed, pass_through(purge_with_last_option)], ids=["undecorated", "extended"])
 def test_an_argument_keeps_its_parameter_in_a_deploy(old: Any, new: Any) -> None:
-    stored = Signature("purge", pass_through(old), takes_context=False).encode_arguments([90], {})
+    assert after_deploy(pass_through(old), new, 90) == "90 days, at most 1000"
 
-    args, kwargs = Signature("purge", new, takes_context=False).decode_arguments(stored)
 
-    assert new(*args, **kwargs) == "90 days, at most 1000"
+def test_an_ambiguous_call_is_refused_after_its_parameters_have_moved() -> None:
+    def old(database: Any, days: Any, limit: Any = 1000) -> None:
+        pass
+
+    def new(database: Any, days: Any, is_dry: Any = False, limit: Any = 1000) -> None:
+        pass
+
+    with pytest.raises(DeserializationError, match="database, days, limit"):
+        after_deploy(pass_through(old), pass_through(new), 90, 5)
+
+
+def test_a_call_that_fits_only_one_parameter_follows_it_in_a_deploy() -> None:
+    def old(days: int, is_dry: bool = False) -> int:
+        return days
+
+    def new(is_dry: bool = False, days: int = 30) -> int:
+        return days
+
+    assert after_deploy(pass_through(old), pass_through(new), 90) == 90
