@@ -132,7 +132,7 @@ def without_the_gates_commands(page: str) -> str:
 
     Those must be its first shell blocks, so a sentence says how to run the example.
     """
-    page = re.sub(r"`(python \w+\.py)` prints:", r"```sh\n\1\n```", page)
+    page = re.sub(r"`(python \w+\.py[^`]*)` prints:", r"```sh\n\1\n```", page)
     return page.replace(f"```sh\n{RUN_BY_THE_GATE}", f"{NO_RUN}\n```sh\n{RUN_BY_THE_GATE}")
 
 

@@ -13,6 +13,7 @@ import tarfile
 import tomllib
 import zipfile
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -182,12 +183,16 @@ def test_it_installs_and_runs_on_free_threaded_python(
 
 
 @pytest.mark.full
-def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path) -> None:
-    example, output, *_ = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
-    assert example.language == "python"
+@pytest.mark.parametrize("script", ["shop.py", "bank.py", "mailer.py"])
+def test_the_wheel_runs_the_readme_example(clean_python: Path, tmp_path: Path, script: str) -> None:
+    readme = blocks((ROOT / "README.md").read_text(encoding="utf-8"))
+    example, output = next(pair for pair in pairwise(readme) if pair[0].title == script)
+    (tmp_path / script).write_text(example.text, encoding="utf-8")
+
+    printed = run(clean_python, script, cwd=tmp_path)
+
     assert output.is_output is True
-    (tmp_path / example.title).write_text(example.text, encoding="utf-8")
-    assert run(clean_python, example.title, cwd=tmp_path) == output.text
+    assert printed == output.text
 
 
 @pytest.mark.full
