@@ -1192,7 +1192,8 @@ PAGES = {
     "limits.md": limits_page,
     "mirror.md": partial(
         package_page, "Mirror API", "kafkalite.mirror",
-        "The Python API behind `kafkalite mirror`. See the [guide](../how-to/move-to-kafka.md).",
+        "The Python API behind `kafkalite mirror`. See the [guide](../how-to/move-to-kafka.md) and the "
+        "[rules](mirror-rules.md).",
     ),
     "query-runner.md": partial(
         package_page, "Query runner API", "kafkalite.sql",
