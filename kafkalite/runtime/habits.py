@@ -1,6 +1,6 @@
 """Answers to habits from confluent-kafka, kafka-python, aiokafka, sqlite3 and Celery: errors that name what to use.
 
-None of these names exists for `hasattr`, tab completion or a type checker. Each is a descriptor that raises, because a
+No foreign name exists for `hasattr`, tab completion or a type checker. Each is a descriptor that raises, because a
 `__getattr__` would turn off CPython's specialized attribute lookups for the whole class, and slow down `send`.
 """
 
@@ -107,6 +107,12 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
 A class keeps a name that it defines itself. So the advice for `run` and `to_arrow` applies only to the asyncio classes.
 """
 
+COLLECTION_ADVICE: Final = {
+    "Store": "use store.topics() for the names of its topics, and store.topic(name) for a topic",
+    "Topic": "iterate over topic.read(), or use topic.get(key) for the latest record of a key",
+}
+"""What to use instead of `for`, `in` and `[]`, by the name of the class."""
+
 
 def missing_from_package(package: str, name: str) -> AttributeError | ImportError:
     """Return the error for a package's `__getattr__` to raise. Only that function may call this."""
@@ -138,6 +144,13 @@ class AnswersHabits(type):
                 namespace.setdefault(foreign_name, _ForeignName(error_message))
         namespace.setdefault("__dir__", _instance_dir)
 
+        if name in COLLECTION_ADVICE:
+            # `for` and `in` fall back on `__getitem__`. An `__iter__` would make the class an `Iterable`, which is how
+            # callers tell several topics from one. A `__len__` would be called for every truth test.
+            refuse = _refusal(f"a {name} cannot be iterated over or indexed: {COLLECTION_ADVICE[name]}")
+            namespace["__getitem__"] = refuse
+            namespace["__aiter__"] = refuse
+
         if built_from is not None:
             namespace["__init__"] = _refuse_direct_calls(namespace["__init__"], name, built_from)
         return super().__new__(cls, name, bases, namespace)
@@ -159,6 +172,15 @@ class _ForeignName:
 
     def __get__(self, instance: object, owner: type | None = None) -> NoReturn:
         raise AttributeError(self._error_message)
+
+
+def _refusal(error_message: str) -> Callable[..., NoReturn]:
+    """Return a method that raises a `TypeError`."""
+
+    def refuse(*_arguments: object) -> NoReturn:
+        raise TypeError(error_message)
+
+    return refuse
 
 
 def _refuse_direct_calls(initialize: Callable[..., None], class_name: str, built_from: type) -> Callable[..., None]:

@@ -173,3 +173,8 @@ def habits(producer: kafkalite.Producer) -> None:
     producer.sned("orders", b"")  # type: ignore[attr-defined]  # error
     kafkalite.KafkaProducer()  # type: ignore[attr-defined]  # error
     kafkalite.conect("shop.klite")  # type: ignore[attr-defined]  # error
+
+
+def a_topic_is_not_a_collection(topic: kafkalite.Topic[str, str]) -> None:
+    list(topic)  # type: ignore[call-overload]  # error
+    topic[0]  # type: ignore[index]  # error

@@ -1,6 +1,8 @@
 """Calls that are habitual in confluent-kafka, kafka-python, sqlite3 or Celery either work, or name the alternative."""
 
+import asyncio
 import re
+from collections.abc import Container, Iterable, Sized
 from dataclasses import make_dataclass
 from typing import Any
 
@@ -252,3 +254,43 @@ def test_sending_an_object_to_a_name_says_to_pass_the_typed_topic(store: Store) 
                 sender.send("orders", b"{}", key="alice")
             with pytest.raises(SerializationError, match="pass the typed topic"):
                 sender.send_many("orders", [{"item": "tea"}])
+
+
+# Treating a topic or a store as a collection
+
+COLLECTION_HABITS = ["for record in owner: pass", "list(owner)", "'alice' in owner", "owner[0]", "owner['alice']"]
+
+
+@pytest.mark.parametrize("statement", COLLECTION_HABITS)
+@only("file")
+def test_using_a_topic_or_a_store_as_a_collection_names_the_method(store: Store, statement: str) -> None:
+    for owner, our_name in [(store.topic("orders"), r"topic\.read\(\)"), (store, r"store\.topics\(\)")]:
+        instance = getattr(owner, "wrapped", owner)
+        with pytest.raises(TypeError, match=our_name):
+            exec(statement, {"owner": instance})
+
+
+@pytest.mark.real_time
+def test_async_for_over_a_topic_or_a_store_names_the_method() -> None:
+    async def iterate(owner: Any) -> None:
+        async for _ in owner:
+            pass
+
+    async def main() -> None:
+        async with aio.connect(":memory:") as store:
+            with pytest.raises(TypeError, match=r"topic\.read\(\)"):
+                await iterate(await store.topic("orders"))
+            with pytest.raises(TypeError, match=r"store\.topics\(\)"):
+                await iterate(store)
+
+    asyncio.run(main())
+
+
+@only("file")
+def test_a_topic_or_a_store_does_not_look_like_a_collection(store: Store) -> None:
+    for owner in store.topic("orders"), store:
+        instance = getattr(owner, "wrapped", owner)
+
+        assert not isinstance(instance, Iterable | Sized | Container)
+        assert not hasattr(instance, "__iter__")
+        assert bool(instance)
