@@ -25,6 +25,7 @@ from kafkalite.api.following import KeyFollower
 from kafkalite.backend.protocols import Fetched, Reader
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
+from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.noop import always
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
@@ -219,6 +220,8 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     batch.
     """
 
+    __reduce__ = refuse_pickling("reader")
+
     def __init__(
         self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
     ) -> None:
@@ -241,6 +244,8 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
     Records are ordered within each partition. Only one task at a time may wait on the iterator. It can be used again
     after an error, and cancellation does not skip any record.
     """
+
+    __reduce__ = refuse_pickling("reader")
 
     def __init__(
         self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False

@@ -11,6 +11,7 @@ from typing import Final
 from kafkalite.aio.forwarding import in_own_thread
 from kafkalite.aio.iteration import ThreadFeed
 from kafkalite.api import query_result as sync
+from kafkalite.runtime.habits import refuse_pickling
 
 ROWS_PER_FETCH: Final = 1000
 """Rows that the thread takes at one time. With EMIT CHANGES it takes one, as it may have to wait for the next."""
@@ -30,6 +31,8 @@ class QueryResult(AsyncIterator[sync.Row]):
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
         may_retract: Whether a row can be `deleted`, because the streaming query has HAVING or reads a table.
     """
+
+    __reduce__ = refuse_pickling("QueryResult")
 
     def __init__(self, feed: ThreadFeed[sync.QueryResult], result: sync.QueryResult) -> None:
         # `feed.take(function)` calls `function(result)` in the result's thread.

@@ -21,6 +21,7 @@ from kafkalite.api.handle import Owner
 from kafkalite.backend.protocols import Fetched, Reader, Source
 from kafkalite.errors import DeserializationError
 from kafkalite.model import Record
+from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.system import lifecycle
 
 K = TypeVar("K")
@@ -239,6 +240,8 @@ class SplittingReader:
 class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
     """The batches of a reader. It keeps `owner`, a store or a topic, from being collected while it is in use."""
 
+    __reduce__ = refuse_pickling("reader")
+
     def __init__(self, reader: Reader, owner: Owner, timeout: float | None = None) -> None:
         self._take = reader.take
         self._take_batch = SplittingReader(reader).take
@@ -277,12 +280,16 @@ class _ChainedRecords(chain[Record[Any, Any]]):
     __slots__ = ("owner",)
     owner: Owner
 
+    __reduce__ = refuse_pickling("reader")
+
     def __repr__(self) -> str:
         return f"<iterator of records from {self.owner!r}>"
 
 
 class _ResumableRecords(Iterator[Record[K, V]], Generic[K, V]):
     """Chains runs of records. Unlike `chain`, it can continue after it has raised StopIteration."""
+
+    __reduce__ = refuse_pickling("reader")
 
     def __init__(self, next_run: Callable[[], Iterator[Record[K, V]]], owner: Owner) -> None:
         self._next_run = next_run

@@ -6,6 +6,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kafkalite.errors import KafkaliteError
 from kafkalite.model import Record
+from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.log import plural, printable
 
 K = TypeVar("K")
@@ -72,6 +73,8 @@ def _escape_unprintable(character: str) -> str:
 
 class Tail(Iterator[Record[K, V]], Generic[K, V]):
     """The iterator that `Topic.tail` returns. It can show its next records without consuming them."""
+
+    __reduce__ = refuse_pickling("reader")
 
     def __init__(self, records: Iterator[Record[K, V]]) -> None:
         self._records = records

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsInde
 from kafkalite.api.display import Preview
 from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
+from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.log import plural
 from kafkalite.system.access import FileAccess
 
@@ -138,6 +139,8 @@ class QueryResult(Iterator[Row]):
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
         may_retract: Whether a row can be `deleted`, because the streaming query has HAVING or reads a table.
     """
+
+    __reduce__ = refuse_pickling("QueryResult")
 
     def __init__(self, source: RowSource, store_access: Callable[[], FileAccess | None]) -> None:
         self._store_access = store_access

@@ -113,6 +113,28 @@ COLLECTION_ADVICE: Final = {
 }
 """What to use instead of `for`, `in` and `[]`, by the name of the class."""
 
+PICKLING_ADVICE: Final = {
+    "Producer": f"pass the store, and call {FACTORIES['Producer']} in the other process",
+    "ConsumerGroup": f"pass the store, and call {FACTORIES['ConsumerGroup']} in the other process",
+    "ShareGroup": f"pass the store, and call {FACTORIES['ShareGroup']} in the other process",
+    "Transaction": "pass the store, and call store.transaction() in the other process",
+    "Delivery": "wait for it with delivery.result(), and pass what that returns",
+    "reader": "pass the topic, and read it in the other process, or pass a list of the records",
+    "QueryResult": "pass a list of its rows, or pass the store, and call store.sql(query) in the other process",
+    "Tasks": "import it from its module in the other process",
+    "Task": "import it from its module in the other process, or run it in a worker with task.enqueue(...)",
+    "TaskResult": "pass result.id, and call app.get_result(task_id) in the other process",
+}
+"""What to pass to another process instead, by the name of the class. "reader" stands for the iterators of a topic.
+
+A store, its topics and its `Admin` can be pickled.
+"""
+
+
+def refuse_pickling(name: str) -> Callable[..., NoReturn]:
+    """Return a `__reduce__` method that raises the advice for a name in `PICKLING_ADVICE`. `copy` calls it too."""
+    return _refusal(f"a {name} cannot be pickled or copied: {PICKLING_ADVICE[name]}")
+
 
 def missing_from_package(package: str, name: str) -> AttributeError | ImportError:
     """Return the error for a package's `__getattr__` to raise. Only that function may call this."""
@@ -150,6 +172,8 @@ class AnswersHabits(type):
             refuse = _refusal(f"a {name} cannot be iterated over or indexed: {COLLECTION_ADVICE[name]}")
             namespace["__getitem__"] = refuse
             namespace["__aiter__"] = refuse
+        if name in PICKLING_ADVICE:
+            namespace["__reduce__"] = refuse_pickling(name)
 
         if built_from is not None:
             namespace["__init__"] = _refuse_direct_calls(namespace["__init__"], name, built_from)

@@ -1,6 +1,5 @@
 """`Task`: how a declared function is enqueued, and how a worker calls it."""
 
-import copy
 import inspect
 import sys
 from collections.abc import Callable, Sequence
@@ -109,7 +108,9 @@ class Task(Generic[P, R], metaclass=AnswersHabits):
         if queue_name is not None and queue_name not in self._app._queues:
             raise ConfigError(f"no worker would run queue_name={queue_name!r}: add it to Tasks(queues=[...])")
 
-        task = copy.copy(self)
+        # `copy.copy` would raise the error for pickling a task.
+        task = object.__new__(type(self))
+        vars(task).update(vars(self))
         task._options = self._options | given
         return task
 

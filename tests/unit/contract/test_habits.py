@@ -1,6 +1,9 @@
 """Calls that are habitual in confluent-kafka, kafka-python, sqlite3 or Celery either work, or name the alternative."""
 
 import asyncio
+import contextlib
+import copy
+import pickle
 import re
 from collections.abc import Container, Iterable, Sized
 from dataclasses import make_dataclass
@@ -294,3 +297,82 @@ def test_a_topic_or_a_store_does_not_look_like_a_collection(store: Store) -> Non
         assert not isinstance(instance, Iterable | Sized | Container)
         assert not hasattr(instance, "__iter__")
         assert bool(instance)
+
+
+# Passing an object to another process
+
+
+def assert_cannot_be_copied(instance: object, advice: str) -> None:
+    """Assert that pickling and both kinds of copying raise an error with this advice."""
+    for duplicate in pickle.dumps, copy.copy, copy.deepcopy:
+        with pytest.raises(TypeError, match=f"cannot be pickled or copied.*{re.escape(advice)}"):
+            duplicate(instance)
+
+
+@only("file", "served")
+def test_pickling_a_producer_a_group_or_a_transaction_says_to_pass_the_store(store: Store) -> None:
+    topic = store.topic("orders")
+
+    with store.producer() as producer, store.transaction() as transaction:
+        for owner, factory in [
+            (producer, "store.producer("),
+            (transaction, "store.transaction("),
+            (store.consumer_group("billing", topic), "store.consumer_group("),
+            (store.share_group("mailers", topic), "store.share_group("),
+        ]:
+            assert_cannot_be_copied(getattr(owner, "wrapped", owner), f"pass the store, and call {factory}")
+
+
+def test_pickling_a_delivery_names_result() -> None:
+    with kafkalite.connect(":memory:") as store, store.producer() as producer:
+        delivery = producer.send(store.topic("orders"), b"tea")
+
+        assert_cannot_be_copied(delivery, "delivery.result()")
+
+
+def test_pickling_a_reader_says_to_pass_the_topic() -> None:
+    with kafkalite.connect(":memory:") as store:
+        topic = store.topic("orders", key_index=True)
+        readers = [topic.read(), topic.read(until=None, timeout=1), topic.batches(), topic.items(), topic.tail()]
+
+        for reader in readers:
+            assert_cannot_be_copied(reader, "pass the topic")
+
+
+@pytest.mark.real_time
+def test_pickling_an_asyncio_reader_says_to_pass_the_topic() -> None:
+    async def main() -> None:
+        async with aio.connect(":memory:") as store:
+            topic = await store.topic("orders", key_index=True)
+
+            for reader in topic.read(), topic.batches(), topic.items(), topic.tail():
+                assert_cannot_be_copied(reader, "pass the topic")
+
+    asyncio.run(main())
+
+
+@pytest.mark.real_time
+def test_pickling_a_query_result_says_to_pass_its_rows() -> None:
+    pytest.importorskip("duckdb")
+
+    async def main() -> None:
+        async with aio.connect(":memory:") as store:
+            assert_cannot_be_copied(await store.sql("SELECT 1"), "a list of its rows")
+
+    asyncio.run(main())
+    with kafkalite.connect(":memory:") as store:
+        assert_cannot_be_copied(store.sql("SELECT 1"), "a list of its rows")
+
+
+def send_receipt() -> None:
+    """A task that does nothing."""
+
+
+def test_pickling_tasks_says_what_to_import_or_pass() -> None:
+    app = tasks.Tasks(":memory:")
+    task = app.task(send_receipt)
+
+    with contextlib.closing(app):
+        assert_cannot_be_copied(app, "import it")
+        assert_cannot_be_copied(task, "task.enqueue(")
+        assert_cannot_be_copied(task.using(priority=0).enqueue(), "result.id")
