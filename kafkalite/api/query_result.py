@@ -25,7 +25,10 @@ SHOWN_ROWS = 20
 
 
 class Row(tuple[Any, ...]):
-    """A row of a query: a tuple that can also be indexed by column name, as `row["carrier"]`. `dict(row)` works.
+    """A row of a query: a tuple whose columns can also be read by name, as `row.carrier` or `row["carrier"]`.
+
+    `dict(row)` works. A column named `count` or `index` replaces the tuple's method. A column named `columns`, `key`,
+    `deleted` or `keys` can be read only with brackets, as `row["key"]`, because the row has these attributes itself.
 
     Attributes:
         columns: The column names.
@@ -40,6 +43,11 @@ class Row(tuple[Any, ...]):
     columns: ClassVar[tuple[str, ...]] = ()
     key: bytes | None = None
     deleted: bool = False
+
+    if TYPE_CHECKING:
+        # These are methods of tuples, unless a column has their name.
+        count: Any
+        index: Any
 
     def keys(self) -> tuple[str, ...]:
         """List the columns, as a mapping does.
@@ -56,9 +64,13 @@ class Row(tuple[Any, ...]):
     def __getitem__(self, index: Any, /) -> Any:
         if isinstance(index, str):
             if index not in self.columns:
-                raise KeyError(f"there is no column {index!r}: the columns are {', '.join(self.columns)}")
+                raise KeyError(_no_such_column(index, self.columns))
             index = self.columns.index(index)
         return tuple.__getitem__(self, index)
+
+    def __getattr__(self, name: str) -> Any:
+        # The columns are properties of the row's class, so Python calls this only for other names.
+        raise AttributeError(_no_such_column(name, self.columns))
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name}={value!r}" for name, value in zip(self.columns, self, strict=True))
@@ -71,14 +83,28 @@ class Row(tuple[Any, ...]):
         return _row, (self.columns, RowChange(tuple(self), self.key, self.deleted))
 
 
+def _no_such_column(name: str, columns: tuple[str, ...]) -> str:
+    return f"there is no column {name!r}: the columns are {', '.join(columns)}"
+
+
 @lru_cache(maxsize=64)
 def row_type(columns: tuple[str, ...], *, has_key: bool = False) -> Callable[[Sequence[Any]], Row]:
     """Return the class of rows with these columns. Only rows with a key have room for attributes."""
     # pandas takes the column names from `_fields`, as it does for a named tuple.
-    namespace = {"columns": columns, "_fields": columns}
+    namespace: dict[str, object] = {"columns": columns, "_fields": columns}
     if not has_key:
         namespace["__slots__"] = ()
+
+    for position, name in enumerate(columns):
+        is_reserved = name in vars(Row) or name.startswith("__")
+        if not is_reserved:
+            # Of several columns with one name, the first counts, as it does for `row[name]`.
+            namespace.setdefault(name, _column_property(position))
     return type("Row", (Row,), namespace)
+
+
+def _column_property(position: int) -> property:
+    return property(lambda row: tuple.__getitem__(row, position))
 
 
 def _row(columns: tuple[str, ...], change: RowChange) -> Row:

@@ -178,3 +178,9 @@ def habits(producer: kafkalite.Producer) -> None:
 def a_topic_is_not_a_collection(topic: kafkalite.Topic[str, str]) -> None:
     list(topic)  # type: ignore[call-overload]  # error
     topic[0]  # type: ignore[index]  # error
+
+
+def columns_are_attributes(row: kafkalite.Row) -> None:
+    assert_type(row.total, Any)
+    assert_type(row.count, Any)
+    assert_type(row.key, bytes | None)

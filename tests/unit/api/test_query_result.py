@@ -1,10 +1,12 @@
 """The rows of a query result are tuples with named columns."""
 
+import copy
 import pickle
 
 import pytest
 
-from kafkalite.api.query_result import row_type
+from kafkalite.api.query_result import _row, row_type
+from kafkalite.model import RowChange
 
 
 def test_a_row_is_a_tuple_with_names() -> None:
@@ -15,8 +17,53 @@ def test_a_row_is_a_tuple_with_names() -> None:
     assert row[:1] == ("tea",)
     assert dict(row) == {"item": "tea", "n": 3}
     assert repr(row) == "Row(item='tea', n=3)"
-    copy = pickle.loads(pickle.dumps(row))
-    assert tuple(copy) == ("tea", 3)
-    assert copy["item"] == "tea"
+    unpickled = pickle.loads(pickle.dumps(row))
+    assert tuple(unpickled) == ("tea", 3)
+    assert unpickled["item"] == "tea"
     with pytest.raises(KeyError, match="item, n"):
         row["price"]
+
+
+def test_a_column_is_an_attribute() -> None:
+    row = row_type(("total", "_offset", "count_star()", "total"))((3, 7, 1, 4))
+
+    assert row.total == 3
+    assert row._offset == 7
+    assert getattr(row, "count_star()") == 1
+    assert "total" in dir(row)
+    assert not hasattr(row, "__dict__")
+
+
+def test_a_column_replaces_a_method_of_tuple() -> None:
+    row = row_type(("count", "index"))((3, 7))
+
+    assert row.count == 3
+    assert row.index == 7
+    assert dict(row) == {"count": 3, "index": 7}
+
+
+def test_a_row_keeps_its_own_attributes() -> None:
+    columns = ("keys", "key", "deleted", "columns", "_fields", "__len__", "__slots__")
+    row = row_type(columns)("abcdefg")
+
+    assert dict(row) == dict(zip(columns, "abcdefg", strict=True))
+    assert row.key is None
+    assert row.deleted is False
+    assert row.columns == columns
+    assert len(row) == 7
+
+
+def test_a_missing_attribute_lists_the_columns() -> None:
+    row = row_type(("item", "n"))(("tea", 3))
+
+    with pytest.raises(AttributeError, match=r"'price'.*item, n"):
+        _ = row.price
+
+
+@pytest.mark.parametrize("key", [None, b"tea"])
+def test_a_copy_of_a_row_has_its_attributes(key: bytes | None) -> None:
+    row = _row(("item", "count"), RowChange(("tea", 3), key, False))
+
+    for duplicate in pickle.loads(pickle.dumps(row)), copy.copy(row), copy.deepcopy(row):
+        assert duplicate.count == 3
+        assert duplicate.key == key
