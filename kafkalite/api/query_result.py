@@ -27,8 +27,9 @@ SHOWN_ROWS = 20
 class Row(tuple[Any, ...]):
     """A row of a query: a tuple whose columns can also be read by name, as `row.carrier` or `row["carrier"]`.
 
-    `dict(row)` works. A column named `count` or `index` replaces the tuple's method. A column named `columns`, `key`,
-    `deleted` or `keys` can be read only with brackets, as `row["key"]`, because the row has these attributes itself.
+    `dict(row)` works. A column named `count` or `index` replaces the tuple's method, and one named `key` or `deleted`
+    replaces the attribute below, except in a streaming query whose rows have keys. There, and for a column named
+    `columns` or `keys`, use brackets.
 
     Attributes:
         columns: The column names.
@@ -74,13 +75,19 @@ class Row(tuple[Any, ...]):
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name}={value!r}" for name, value in zip(self.columns, self, strict=True))
-        if self.deleted:
+        if change_of(self).deleted:
             return f"<deleted Row({values})>"
         return f"Row({values})"
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A row's class is created at run time, so pickle could not find it by name.
-        return _row, (self.columns, RowChange(tuple(self), self.key, self.deleted))
+        return _row, (self.columns, change_of(self))
+
+
+def change_of(row: Row) -> RowChange:
+    """Return the change that a row stands for. Unlike `row.key` and `row.deleted`, no column can replace this."""
+    attributes = getattr(row, "__dict__", {})
+    return RowChange(tuple(row), attributes.get("key"), attributes.get("deleted", False))
 
 
 def _no_such_column(name: str, columns: tuple[str, ...]) -> str:
@@ -92,11 +99,13 @@ def row_type(columns: tuple[str, ...], *, has_key: bool = False) -> Callable[[Se
     """Return the class of rows with these columns. Only rows with a key have room for attributes."""
     # pandas takes the column names from `_fields`, as it does for a named tuple.
     namespace: dict[str, object] = {"columns": columns, "_fields": columns}
+    reserved_names = set(vars(Row))
     if not has_key:
         namespace["__slots__"] = ()
+        reserved_names -= {"key", "deleted"}  # These are constant in such a row, so a column is what the user means.
 
     for position, name in enumerate(columns):
-        is_reserved = name in vars(Row) or name.startswith("__")
+        is_reserved = name in reserved_names or name.startswith("__")
         if not is_reserved:
             # Of several columns with one name, the first counts, as it does for `row[name]`.
             namespace.setdefault(name, _column_property(position))

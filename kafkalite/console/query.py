@@ -29,6 +29,7 @@ from time import monotonic
 from typing import Any, Final
 
 import kafkalite
+from kafkalite.api.query_result import change_of
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.errors import StorePermissionError, UnknownTopicError
 from kafkalite.formats.row_text import as_text
@@ -230,7 +231,8 @@ def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
             is_truncated = True
             break
 
-        key = row.key
+        change = change_of(row)
+        key = change.key
         values: Sequence[Any] = row
         if adds_window:
             window_start = _window_start(key) if key else key
@@ -241,7 +243,7 @@ def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
                 kinds = known
                 _print({"kinds": kinds})
 
-        cells = None if row.deleted else [_cell(value) for value in values]
+        cells = None if change.deleted else [_cell(value) for value in values]
         if key is None:
             _print(cells)
         else:

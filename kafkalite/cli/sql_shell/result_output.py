@@ -19,7 +19,7 @@ import rich_click as click
 from rich.cells import cell_len
 
 from kafkalite import QueryResult
-from kafkalite.api.query_result import Row
+from kafkalite.api.query_result import Row, change_of
 from kafkalite.cli import output
 from kafkalite.formats.row_text import as_text, csv_line, for_json, unique_names
 from kafkalite.runtime.log import printable
@@ -76,7 +76,7 @@ class _Json:
         *names, deleted = unique_names([*columns, DELETED])
         for row in rows:
             members = dict(zip(names, map(for_json, row), strict=True))
-            if row.deleted:
+            if change_of(row).deleted:
                 members[deleted] = True
             yield output.printable_json(json.dumps(members, ensure_ascii=False))
 
@@ -94,7 +94,7 @@ class _Csv:
             self._has_header = True
             yield self._line(columns, DELETED)
         for row in rows:
-            yield self._line(row, "true" if row.deleted else "false")
+            yield self._line(row, "true" if change_of(row).deleted else "false")
 
     def _line(self, values: Sequence[object], deleted: str) -> str:
         line = csv_line([*values, deleted] if self._may_retract else values)
@@ -131,7 +131,7 @@ class _Table:
 
         for row, texts in zip(rows, cells, strict=True):
             self._count += 1
-            marker = GAP + TOMBSTONE if row.deleted else ""
+            marker = GAP + TOMBSTONE if change_of(row).deleted else ""
             if spare_width >= len(marker):
                 yield self._line(texts, marker)
             else:

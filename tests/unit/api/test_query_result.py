@@ -5,7 +5,7 @@ import pickle
 
 import pytest
 
-from kafkalite.api.query_result import _row, row_type
+from kafkalite.api.query_result import _row, change_of, row_type
 from kafkalite.model import RowChange
 
 
@@ -44,13 +44,23 @@ def test_a_column_replaces_a_method_of_tuple() -> None:
 
 def test_a_row_keeps_its_own_attributes() -> None:
     columns = ("keys", "key", "deleted", "columns", "_fields", "__len__", "__slots__")
-    row = row_type(columns)("abcdefg")
+    row = row_type(columns, has_key=True)("abcdefg")
 
     assert dict(row) == dict(zip(columns, "abcdefg", strict=True))
     assert row.key is None
     assert row.deleted is False
     assert row.columns == columns
     assert len(row) == 7
+
+
+def test_columns_named_key_and_deleted_are_attributes_of_a_row_without_a_key() -> None:
+    row = row_type(("key", "deleted"))((b"tea", True))
+
+    for same_row in row, copy.copy(row):
+        assert same_row.key == b"tea"
+        assert same_row.deleted is True
+        assert repr(same_row) == "Row(key=b'tea', deleted=True)"
+        assert change_of(same_row) == RowChange((b"tea", True), None, False)
 
 
 def test_a_missing_attribute_lists_the_columns() -> None:
