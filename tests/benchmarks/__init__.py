@@ -3,11 +3,14 @@
 - `overview`: the README's table, in one run with SQLite, Redis and huey, whose programs are in `overview_systems`
 - `peers`: SQLite, LMDB, persist-queue, Redis Streams and the bare machine, each used as its documentation recommends
 - `experiments`: what is measured, and how
-- `appends`: single appends compared with SQLite, from 1 and from 16 processes, and the time until the first one
+- `calls`: single appends and lookups compared with SQLite, with and without the C module
 - `events`: an event store of a million events, compared with SQLite
+- `large`: the import, lookups and recovery of twenty million events, compared with SQLite
 - `jobs`: worker pools, compared with huey and Celery, which `queues` sets up
 - `pipelines`: transactional pools compared with a handwritten loop and Quix Streams, and ordering by key
 - `server`, `replicas`: one broker and three, compared with Apache Kafka
 - `summary`: the chart and the README's table, from the table that `overview` has written into the benchmark page
 - `report`: the table, as text, as Markdown and as JSON
+
+`docs/benchmarks.md` lists every command, and has the tables of `overview`, `large` and `server`.
 """

@@ -27,8 +27,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.write(json.dumps(outcome.document(), indent=2) + "\n")
     else:
         report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome)
     return 0
 
 
@@ -39,9 +37,6 @@ def _parser() -> argparse.ArgumentParser:
     names = [experiment.name for experiment in EXPERIMENTS]
     parser.add_argument("--only", action="append", choices=names, help="only this; may be repeated")
     parser.add_argument("--json", action="store_true", help="one JSON document with all samples instead of the table")
-    parser.add_argument(
-        "--markdown", type=Path, metavar="PAGE", help="write the table into this page, between its marks"
-    )
     parser.add_argument(
         "--directory", type=Path, metavar="PATH", help="where stores are made: the disk that is measured"
     )

@@ -31,8 +31,6 @@ from tests.benchmarks import events, report
 from tests.benchmarks.experiments import PROJECT, VALUE, Effort, append_from_processes, in_turns, seconds_of
 from tests.benchmarks.peers import Kafkalite, Lmdb, Machine, Peer, Redis, Sqlite
 
-MARK: Final = "<!-- calls: `python -m tests.benchmarks.calls --markdown` writes what follows -->"
-SLOW_MARK: Final = "<!-- slow flush: `python -m tests.benchmarks.calls --slow-flush --markdown` writes what follows -->"
 EVENTS: Final = 100_000
 TURN: Final = 200
 SLOW_FLUSH: Final = """
@@ -231,7 +229,6 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--events", type=int, default=EVENTS, help="fewer make every row shorter")
     parser.add_argument("--slow-flush", action="store_true")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where stores are created: the disk to measure")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="renew the table on this page")
     parser.add_argument("--json", action="store_true", help="measure in this process, and print the raw numbers")
     options = parser.parse_args(arguments)
 
@@ -247,8 +244,6 @@ def main(arguments: Sequence[str]) -> int:
         f"Python {platform.python_version()}; kafkalite {kafkalite.__version__}, SQLite {sqlite3.sqlite_version}."
     )
     report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome, SLOW_MARK if options.slow_flush else MARK)
     return 0
 
 

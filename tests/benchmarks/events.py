@@ -36,7 +36,6 @@ from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from tests.benchmarks import report
 
-MARK: Final = "<!-- events: `python -m tests.benchmarks.events --markdown` writes what follows -->"
 EVENTS: Final = 3 * 336_776
 """The year of flights, three times."""
 STORE: Final = "events.klite"
@@ -385,7 +384,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--events", type=int, default=EVENTS, metavar="N", help="at least 1000; default: %(default)s")
     parser.add_argument("--csv", action="store_true", help="use CSV lines of 90 bytes as values, not JSON of 330")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where stores are created: the disk to measure")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="update the table of this page")
     options = parser.parse_args(arguments)
     if options.events < 1000:
         parser.error(f"--events {options.events} is too few: pass at least 1000")
@@ -407,8 +405,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         measure_package(outcome, Path(directory), saved)
 
     report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
     return 0
 
 

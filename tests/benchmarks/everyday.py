@@ -35,7 +35,6 @@ from tests.benchmarks.experiments import PROJECT
 from tests.benchmarks.peers import PATIENCE_S, Peer, Redis
 from tests.benchmarks.queues import WORKERS, Huey
 
-MARK: Final = "<!-- everyday: `python -m tests.benchmarks.everyday --markdown` writes what follows -->"
 ORDER: Final = {"order": 1234567, "user": "alice", "items": ["tea", "milk"], "cents": 1250}
 CONCURRENCY: Final = 100
 TRANSACTIONS_PER_TASK: Final = 2
@@ -448,14 +447,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.everyday", description=__doc__)
     parser.add_argument("--rounds", type=int, default=7, metavar="N", help="default: %(default)s")
     parser.add_argument("--only", default="", metavar="TEXT", help="measure the rows whose names contain this")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
-    parser.add_argument(
-        "--directory",
-        type=Path,
-        default=Path("/var/tmp"),  # /tmp is often in memory.
-        metavar="PATH",
-        help="where stores are created: the disk to measure; default: %(default)s",
-    )
+    report.add_directory_option(parser)
     options = parser.parse_args(arguments)
 
     outcome = Outcome(options.rounds)
@@ -465,8 +457,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
             outcome.samples[row] = measure(row, options.directory, options.rounds)
 
     report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
     return 0
 
 

@@ -6,7 +6,6 @@ operation through `kafka://` includes both the client and the server. It takes a
 
 import argparse
 import contextlib
-import math
 import os
 import platform
 import statistics
@@ -17,7 +16,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from html import escape
 from itertools import groupby
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -34,9 +32,6 @@ from tests.kit.large_store import PATIENCE, Operation, unique
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import BY_NAME, fetch_request
 
-MARK: Final = "<!-- growth: `python -m tests.benchmarks.growth --markdown` writes what follows -->"
-IMAGE: Final = Path("images", "growth.svg")
-"""The plot, relative to the page."""
 FACTORS: Final = (1, 10, 100)
 REMOTE: Final = " (kafka://)"
 """Follows the name of an operation that goes through a server."""
@@ -230,81 +225,18 @@ def measure(sections: Sequence[Section], directory: str | None, *, is_quick: boo
     return outcome
 
 
-# The plot
-
-WIDTH = 820
-LEFT = 270
-RIGHT = 750
-TOP = 64
-LINE = 18
-MARKERS: Final = (
-    'r="7" fill="none" stroke="#8a97a6" stroke-width="1.5"',
-    'r="4.5" fill="none" stroke="#2f7ed8" stroke-width="1.5"',
-    'r="2.5" fill="#c2410c"',
-)
-"""One circle for each size. They are concentric if the cost does not grow."""
-
-
-def plot(outcome: Outcome) -> str:
-    """Return an SVG image with a line for each operation, and its three costs on a logarithmic axis."""
-    costs = [cost for row in outcome.rows.values() for cost in row]
-    low = math.floor(math.log10(min(costs)))
-    high = math.floor(math.log10(max(costs))) + 1
-    height = TOP + LINE * (len(outcome.rows) + 1.5 * len({title for title, _ in outcome.rows}) + 1.5)
-
-    def x_of(cost: float) -> float:
-        return round(LEFT + (RIGHT - LEFT) * (math.log10(cost) - low) / (high - low), 1)
-
-    def text(x: float, y: float, content: str, attributes: str = "") -> str:
-        return f'<text x="{x}" y="{y + 4}" {attributes}>{escape(content)}</text>'
-
-    parts = [text(10, 18, "CPU time of one operation", 'font-size="15" font-weight="bold"')]
-    for number, (factor, marker) in enumerate(zip(FACTORS, MARKERS, strict=True)):
-        x = LEFT + 110 * number
-        parts += [f'<circle cx="{x}" cy="18" {marker}/>', text(x + 12, 18, f"size x{factor}")]
-    parts.append(text(WIDTH - 10, TOP, "x100 / x1", 'text-anchor="end" font-weight="bold"'))
-    for power in range(low, high + 1):
-        x = x_of(10**power)
-        label = f"{10**power:g} µs" if power < 3 else f"{10 ** (power - 3):,} ms"
-        parts.append(f'<path d="M{x} {TOP - 6}V{height - 26}" stroke="#d5dae0"/>')
-        parts += [text(x, y, label, 'text-anchor="middle"') for y in (TOP - 18, height - 14)]
-    y: float = TOP - LINE * 1.5
-    for title, keys in groupby(outcome.rows, lambda key: key[0]):
-        y += LINE * 1.5
-        parts.append(text(10, y, title, 'font-weight="bold"'))
-        for key in keys:
-            y += LINE
-            row = outcome.rows[key]
-            parts += [text(20, y, key[1]), f'<path d="M{LEFT} {y}H{RIGHT}" stroke="#eef0f3"/>']
-            parts += [
-                f'<circle cx="{x_of(cost)}" cy="{y}" {marker}/>' for cost, marker in zip(row, MARKERS, strict=True)
-            ]
-            parts.append(text(WIDTH - 10, y, f"{row[-1] / row[0]:.1f}", 'text-anchor="end"'))
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" height="{height}"'
-    style = 'font-family="sans-serif" font-size="12" fill="#1f2933">'
-    return "\n".join([f"{head} {style}", '<rect width="100%" height="100%" fill="white"/>', *parts, "</svg>", ""])
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure, print the table, and write the plot."""
+    """Measure, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
         "--only", action="append", choices=[section.things for section in SECTIONS], help="run these sections"
     )
     parser.add_argument("--quick", action="store_true", help="tiny sizes, to test the benchmark itself")
     parser.add_argument("--directory", help="where to create the stores")
-    parser.add_argument("--plot", type=Path, default=Path("build", IMAGE.name), help="default: %(default)s")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="update the table and the plot of this page")
     options = parser.parse_args(arguments)
     sections = [section for section in SECTIONS if not options.only or section.things in options.only]
     outcome = measure(sections, options.directory, is_quick=options.quick)
     report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
-    image = options.markdown.parent / IMAGE if options.markdown else options.plot
-    image.parent.mkdir(parents=True, exist_ok=True)
-    image.write_text(plot(outcome), "utf-8")
-    sys.stdout.write(f"The plot is in {image}.\n")
     return 0
 
 

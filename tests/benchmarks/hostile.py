@@ -1,6 +1,6 @@
 """The most expensive requests that fit into 1 KB, and how long they delay another client's appends. Linux only.
 
-    python -m tests.benchmarks.hostile [--markdown docs/benchmarks.md] [REQUEST ...]
+    python -m tests.benchmarks.hostile [REQUEST ...]
 
 Each request runs on a new server, once for each kind of batch, and the table has the worst result in each column. A
 write is repeated with fewer records until the server accepts it. A read finds the most expensive batches that a client
@@ -30,12 +30,10 @@ from kafkalite.formats.records import envelope, native
 from kafkalite.formats.records.compression import ZSTD
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.apis import commit, fetch, list_offsets, lookup, produce, share, share_fetch
-from tests.benchmarks import report
 from tests.kit import v2_batches
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import produce_request, sent
 
-MARK = "<!-- hostile requests -->"
 MAX_REQUEST_BYTES = 1024
 PARTITIONS = 30
 BATCHES = 8
@@ -296,7 +294,6 @@ def worst_of(costs: Sequence[Cost]) -> Cost:
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("requests", nargs="*", default=[""], help="only the rows that begin with one of these")
-    parser.add_argument("--markdown", type=Path, help="update the table on this page")
     options = parser.parse_args(arguments)
     lines = ["| Request | CPU time | Memory | Longest append of another client |", "|---|--:|--:|--:|"]
     for name in (request_name for request_name in REQUESTS if request_name.startswith(tuple(options.requests))):
@@ -308,10 +305,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             kind = "" if shape.is_native else " in Kafka's format"
             print(f"{name}, {shape.name}{kind}:", *map(round, costs[-1]), file=sys.stderr)
         lines.append("| {} | {:,.0f} ms | {:,.0f} MB | {:,.0f} ms |".format(name, *worst_of(costs)))
-    print(table := "\n".join(lines))
-    if options.markdown:
-        before, _, rest = options.markdown.read_text("utf-8").partition(MARK)
-        options.markdown.write_text(f"{before}{MARK}\n{table}\n{report.END}{rest.partition(report.END)[2]}", "utf-8")
+    print("\n".join(lines))
     return 0
 
 

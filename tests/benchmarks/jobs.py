@@ -39,9 +39,6 @@ from tests.benchmarks.peers import PATIENCE_S
 from tests.benchmarks.queues import DJANGO_QUEUES, GATE, QUEUES, STARTS, TASK_QUEUES, WORKERS, Queue
 from tests.kit.procs import AckFile
 
-MARK: Final = "<!-- jobs: `python -m tests.benchmarks.jobs --markdown` writes what follows -->"
-DJANGO_MARK: Final = "<!-- tasks: `python -m tests.benchmarks.jobs --django --markdown` writes what follows -->"
-TASKS_MARK: Final = "<!-- results: `python -m tests.benchmarks.jobs --tasks --markdown` writes what follows -->"
 LEVELS: Final = {"flushed": True, "unflushed": False}
 ROWS: Final = (
     Row("enqueue", "jobs/s", is_cost=False),
@@ -193,14 +190,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="default: %(default)s")
     parser.add_argument("--backlog", type=int, default=3000, metavar="N", help="jobs to drain; default: %(default)s")
     parser.add_argument("--samples", type=int, default=300, metavar="N", help="of the latency; default: %(default)s")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
-    parser.add_argument(
-        "--directory",
-        type=Path,
-        default=Path("/var/tmp"),  # /tmp is often in memory
-        metavar="PATH",
-        help="where stores are created: the disk to measure; default: %(default)s",
-    )
+    report.add_directory_option(parser)
     options = parser.parse_args(arguments)
 
     selected = DJANGO_QUEUES if options.django else TASK_QUEUES if options.tasks else QUEUES
@@ -220,10 +210,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         outcome.rounds.append(measured)
 
     report.show(outcome)
-    if options.markdown:
-        report.renew(
-            options.markdown, outcome, DJANGO_MARK if options.django else TASKS_MARK if options.tasks else MARK
-        )
     return 0
 
 

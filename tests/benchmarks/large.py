@@ -28,11 +28,13 @@ from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
 from tests.benchmarks import report
+from tests.benchmarks.report import Cost
 from tests.unit.storage.kit import abandon
 
 T = TypeVar("T")
 Topic = kafkalite.Topic[bytes, Any]
 
+MARK: Final = "<!-- large: `python -m tests.benchmarks.large --markdown` writes what follows -->"
 EVENTS_PER_KEY: Final = 10
 EVENTS_PER_COMMIT: Final = 10_000
 LOOKUPS: Final = 2000
@@ -240,45 +242,51 @@ def count_bytes_of_a_short_process(path: Path) -> int:
     return max(io_counter(name) - count for name, count in before.items())
 
 
-def measure(directory: Path, event_count: int) -> Iterator[tuple[str, float, float | None]]:
-    """Yield each measurement's name, and its value for the store and for the table."""
+def measure(directory: Path, event_count: int) -> Iterator[Cost]:
+    """Run the steps, and yield the rows of the comparison."""
     path = directory / "store" / "events.klite"
     table_path = directory / "table" / "events.db"
     path.parent.mkdir()
     table_path.parent.mkdir()
 
     imported = in_new_process(import_into_store, path, event_count)
-    yield "Import, s", imported["seconds"], in_new_process(import_into_table, table_path, event_count)
-    yield "Checkpoints during the import, by the journal's bytes", imported["checkpoint ratio"], None
-    yield "Recovery after the import, CPU s", in_new_process(recover, path, kafkalite.Store.close), None
+    yield Cost("Import", "s", imported["seconds"], in_new_process(import_into_table, table_path, event_count))
+    yield Cost("Bytes of the import's checkpoints, per byte of the journal", "", imported["checkpoint ratio"])
+    yield Cost("Recovery after the import: CPU time", "s", in_new_process(recover, path, kafkalite.Store.close))
 
     warm = in_new_process(time_histories, path, table_path, event_count)
-    yield "A key's history, warm, µs", warm["store"], warm["table"]
+    yield Cost("A key's history, warm", "µs", warm["store"], warm["table"])
     cold = in_new_process(count_cold_bytes, path, table_path, event_count)
-    yield "A key's history, cold, kB read", cold["store"] / 1000, cold["table"] / 1000
-    yield "Open, append and close, MB read", in_new_process(count_bytes_of_a_short_process, path) / 1e6, None
+    yield Cost("A key's history, cold: bytes read", "kB", cold["store"] / 1000, cold["table"] / 1000)
+    yield Cost("Open, append and close: bytes read", "MB", in_new_process(count_bytes_of_a_short_process, path) / 1e6)
 
     # Each step recovers from the power failure at the end of the one before.
     in_new_process(recover, path, fill_until_checkpoint_is_due)
-    yield "Recovery when a checkpoint is due, CPU s", in_new_process(recover, path, delete_a_key), None
-    yield "The same after delete_key, CPU s", in_new_process(recover, path, apply_retention_and_compact), None
-    yield "Recovery after retention and compaction, CPU s", in_new_process(recover, path, abandon), None
+    yield Cost("Recovery just before a checkpoint: CPU time", "s", in_new_process(recover, path, delete_a_key))
+    yield Cost("The same after `delete_key`", "s", in_new_process(recover, path, apply_retention_and_compact))
+    yield Cost("Recovery after retention and compaction: CPU time", "s", in_new_process(recover, path, abandon))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks.large", description=__doc__)
     parser.add_argument("--events", type=int, default=20_000_000, help="default: %(default)s")
-    parser.add_argument("--directory", type=Path, help="where the files are made: the disk that is measured")
+    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
+    report.add_directory_option(parser)
     options = parser.parse_args(arguments)
 
-    sys.stdout.write("| Measurement | kafkalite | SQLite | kafkalite / SQLite |\n|---|--:|--:|--:|\n")
+    conditions = report.Conditions(options.directory)
+    costs = []
     with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:
-        for name, own, theirs in measure(Path(directory), options.events):
-            cells = [name, report.number(own), report.NOTHING, report.NOTHING]
-            if theirs:
-                cells[2:] = report.number(theirs), report.number(own / theirs)
-            sys.stdout.write(f"| {' | '.join(cells)} |\n")
-            sys.stdout.flush()
+        for cost in measure(Path(directory), options.events):
+            sys.stderr.write(f"{' | '.join(cost.cells())}\n")
+            costs.append(cost)
+
+    versions = [f"SQLite {sqlite3.sqlite_version}"]
+    note = f"{conditions.describe(versions)} One run with {options.events:,} events."
+    comparison = report.Comparison("SQLite", costs, note)
+    report.show(comparison)
+    if options.markdown:
+        report.renew(options.markdown, comparison, MARK)
     return 0
 
 

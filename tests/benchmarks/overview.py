@@ -9,8 +9,6 @@ import argparse
 import contextlib
 import itertools
 import multiprocessing
-import os
-import platform
 import random
 import re
 import statistics
@@ -24,8 +22,6 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from kafkalite import accelerator
-from kafkalite.system import disk
 from tests.benchmarks import everyday, report
 from tests.benchmarks.experiments import in_turns, seconds_of
 from tests.benchmarks.overview_systems import HUEY_TASKS, KAFKALITE_TASKS, Kafkalite, Record, Redis, Sqlite, Value
@@ -33,7 +29,7 @@ from tests.benchmarks.peers import BATCH_RECORDS, PATIENCE_S, Peer
 from tests.benchmarks.queues import POLL_S, Huey
 
 MARK: Final = "<!-- overview: `python -m tests.benchmarks.overview --markdown` writes what follows -->"
-HEADING: Final = "What is measured (lower is better)"
+HOW_TO_READ: Final = "In parentheses: kafkalite's time divided by that system's. Above 1, kafkalite is slower."
 QUICK_NOTE: Final = (
     "**This was a run with `--quick`, which only shows that the benchmark works. Its numbers mean nothing.**"
 )
@@ -324,7 +320,8 @@ class Row(NamedTuple):
 
 LOGS: Final = (Kafkalite, Sqlite, Redis)
 TASK_QUEUES: Final = (Kafkalite, Huey)
-SYSTEMS: Final = (*LOGS, Huey)
+PEERS: Final = (Sqlite, Redis, Huey)
+SYSTEMS: Final = (Kafkalite, *PEERS)
 ROWS: Final = (
     Row("Append one record, flushed", LOGS, partial(append, durable=True)),
     Row("Append one record, unflushed", LOGS, partial(append, durable=False)),
@@ -346,18 +343,23 @@ class Outcome:
     """The seconds of each round, by row and system."""
 
     sizes: Sizes
-    file_system: str = "an unknown file system"
-    load: float = field(default_factory=lambda: os.getloadavg()[0])
+    conditions: report.Conditions
     samples: dict[tuple[Row, type[Peer]], list[float]] = field(default_factory=dict)
 
     def cell(self, row: Row, system: type[Peer]) -> str:
         if (row, system) not in self.samples:
             return report.NOTHING
-        microseconds = statistics.median(self.samples[row, system]) * 1e6
-        return f"{report.number(microseconds)} µs"
+
+        seconds = statistics.median(self.samples[row, system])
+        duration = f"{report.number(seconds * 1e6)} µs"
+        if system is Kafkalite:
+            return duration
+
+        own_seconds = statistics.median(self.samples[row, Kafkalite])
+        return f"{duration} ({report.number(own_seconds / seconds)})"
 
     def table(self) -> list[list[str]]:
-        headings = [HEADING, *(system.name for system in SYSTEMS)]
+        headings = [report.HEADING, *(system.name for system in SYSTEMS)]
         lines = [[row.name, *(self.cell(row, system) for system in SYSTEMS)] for row in ROWS]
         return [headings, *lines]
 
@@ -365,38 +367,22 @@ class Outcome:
         if self.sizes == QUICK:
             yield QUICK_NOTE
 
-        details = {
-            Kafkalite: " with the C accelerator" if accelerator.is_enabled else " without the C accelerator",
-            Redis: " through redis-py with hiredis" if util.find_spec("hiredis") else " through redis-py alone",
-        }
+        yield HOW_TO_READ
+
+        redis_client = " through redis-py with hiredis" if util.find_spec("hiredis") else " through redis-py alone"
         versions = []
-        for system in SYSTEMS:
-            if system.missing():
-                yield f"Not measured: {system.name} ({system.missing()})."
+        for peer in PEERS:
+            if peer.missing():
+                yield f"Not measured: {peer.name} ({peer.missing()})."
             else:
-                versions.append(f"{system.name.split()[0]} {system.version()}{details.get(system, '')}")
+                client = redis_client if peer is Redis else ""
+                versions.append(f"{peer.name.split()[0]} {peer.version()}{client}")
 
-        yield (
-            f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
-            f"{self.file_system}, Python {platform.python_version()}; {', '.join(versions)}. "
-            f"Medians; rounds: {self.sizes.rounds}."
-        )
-
-
-def describe_file_system(directory: Path) -> str:
-    """Return the type of the file system. On ext4, the cost of a flush also depends on whether it has a journal."""
-    kind = disk.file_system_type(directory)
-    if kind != "ext4":
-        return kind
-
-    device = directory.stat().st_dev
-    device_name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
-    has_journal = any(Path("/proc/fs/jbd2").glob(f"{device_name}-*"))
-    return "ext4 with a journal" if has_journal else "ext4 without a journal"
+        yield f"{self.conditions.describe(versions)} Medians; rounds: {self.sizes.rounds}."
 
 
 def measure(sizes: Sizes, directory: Path, rows: Sequence[Row]) -> Outcome:
-    outcome = Outcome(sizes, describe_file_system(directory))
+    outcome = Outcome(sizes, report.Conditions(directory))
     for number, row in itertools.product(range(sizes.rounds), rows):
         sys.stderr.write(f"round {number + 1} of {sizes.rounds}: {row.name} ...\n")
         systems = [system for system in row.systems if not system.missing()]
@@ -411,13 +397,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=Sizes().rounds, metavar="N", help="default: %(default)s")
     parser.add_argument("--only", default="", metavar="REGEX", help="measure only the rows whose name matches")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
-    parser.add_argument(
-        "--directory",
-        type=Path,
-        default=Path("/var/tmp"),  # /tmp is often in memory.
-        metavar="PATH",
-        help="where stores are created: the disk to measure; default: %(default)s",
-    )
+    report.add_directory_option(parser)
     options = parser.parse_args(arguments)
 
     sizes = QUICK if options.quick else Sizes(rounds=options.rounds)

@@ -39,7 +39,6 @@ from tests.kit.apache_kafka import KAFKA, apache_kafka, running
 from tests.kit.environments import python_with
 from tests.kit.ports import reserve_port
 
-MARK = "<!-- pipelines: `python -m tests.benchmarks.pipelines --markdown` writes what follows -->"
 QUIX = "3.28"
 TARGETS = {"file": "file", "server": "server", "kafka": "Apache Kafka"}
 BATCH_SIZE = 500
@@ -256,7 +255,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=2, metavar="N", help="default: %(default)s")
     parser.add_argument("--records", type=int, default=50_000, metavar="N", help="at most; default: %(default)s")
     parser.add_argument("--only", choices=TARGETS, help="measure only on this target")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where to put the data: the disk to measure")
     options = parser.parse_args(arguments)
     if options.records < BATCH_SIZE:
@@ -270,8 +268,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 outcome.add(f"{TARGETS[name]}, {workload}", program, sample)
 
     report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
     return 0
 
 

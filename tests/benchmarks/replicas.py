@@ -31,7 +31,6 @@ from tests.kit.apache_kafka import KAFKA, VARIABLE, formatted
 from tests.kit.ports import reserve_host_ports, reserve_port
 
 NAMES = "abc"
-MARK: Final = "<!-- replicas: `python -m tests.benchmarks.replicas --markdown` writes what follows -->"
 TOPIC: Final = "benchmark"
 LARGE: Final = os.urandom(10_000)
 PATIENCE_S: Final = 120
@@ -281,7 +280,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default: %(default)s")
     parser.add_argument("--records", type=int, default=100_000, metavar="N", help="of a round; default: %(default)s")
     parser.add_argument("--kills", type=int, default=3, metavar="N", help="of a round; default: %(default)s")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
     parser.add_argument("--directory", type=Path, metavar="PATH", help="where the data lies: the disk that is measured")
     options = parser.parse_args(arguments)
 
@@ -297,8 +295,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
             outcome.rounds.append(figures)
 
     report.show(outcome)
-    if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
     return 0
 
 

@@ -1,22 +1,27 @@
 """Formats the results as a table, for a terminal or in Markdown, and as JSON.
 
-Each column has a system's median. The columns of the peers add its ratio to kafkalite's.
+Three tables are written into `docs/benchmarks.md`: those of `overview`, `large` and `server`. In them, every number is
+a cost, and every ratio is kafkalite's cost divided by the peer's.
 """
 
+import argparse
 import os
 import platform
 import statistics
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from kafkalite import accelerator
+from kafkalite.system import disk
 from tests.benchmarks.experiments import Effort, Row
 from tests.benchmarks.peers import PEERS, Kafkalite, Machine, Peer
 
 HOW_TO_READ = "In parentheses: the measurement divided by kafkalite's."
-BEGIN = "<!-- benchmarks: `python -m tests.benchmarks --markdown` writes what follows -->"
+HEADING = "What is measured (lower is better)"
 END = "<!-- end of benchmarks -->"
 PIPED_COLUMNS = 140
 NOTHING = "-"
@@ -32,8 +37,81 @@ class Report(Protocol):
     def notes(self) -> Iterable[str]: ...
 
 
+def add_directory_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--directory",
+        type=Path,
+        default=Path("/var/tmp"),  # /tmp is often in memory.
+        metavar="PATH",
+        help="where stores are created: the disk to measure; default: %(default)s",
+    )
+
+
+def describe_file_system(directory: Path) -> str:
+    """Return the type of the file system. On ext4, the cost of a flush also depends on whether it has a journal."""
+    kind = disk.file_system_type(directory)
+    if kind != "ext4":
+        return kind
+
+    device = directory.stat().st_dev
+    device_name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve().name
+    has_journal = any(Path("/proc/fs/jbd2").glob(f"{device_name}-*"))
+    return "ext4 with a journal" if has_journal else "ext4 without a journal"
+
+
+class Conditions:
+    """Where a benchmark runs. Create it before measuring, because the benchmark itself raises the load."""
+
+    def __init__(self, directory: Path) -> None:
+        self.file_system = describe_file_system(directory)
+        self.load = os.getloadavg()[0]
+
+    def describe(self, peer_versions: Sequence[str]) -> str:
+        """Return a sentence with the date, the machine, the file system and the versions."""
+        build = "with the C accelerator" if accelerator.is_enabled else "without the C accelerator"
+        versions = ", ".join([f"kafkalite {Kafkalite.version()} {build}", *peer_versions])
+        return (
+            f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
+            f"{self.file_system}, Python {platform.python_version()}; {versions}."
+        )
+
+
+class Cost(NamedTuple):
+    """A row of a `Comparison`. `peer` is `None` if only kafkalite was measured."""
+
+    name: str
+    unit: str
+    own: float
+    peer: float | None = None
+
+    def cells(self) -> list[str]:
+        own = f"{number(self.own)} {self.unit}".rstrip()
+        if self.peer is None:
+            return [self.name, own, NOTHING, NOTHING]
+
+        # A file system in memory reads no bytes from a disk, so a cost can be zero.
+        quotient = number(self.own / self.peer) if self.peer else NOTHING
+        return [self.name, own, f"{number(self.peer)} {self.unit}", quotient]
+
+
+@dataclass
+class Comparison:
+    """The costs of kafkalite and of one peer, with their ratios."""
+
+    peer_name: str
+    costs: Sequence[Cost]
+    note: str
+
+    def table(self) -> list[list[str]]:
+        headings = [HEADING, Kafkalite.name, self.peer_name, f"{Kafkalite.name} / {self.peer_name}"]
+        return [headings, *(cost.cells() for cost in self.costs)]
+
+    def notes(self) -> list[str]:
+        return [self.note]
+
+
 class Outcome:
-    """Samples by row and peer, in the order of the rounds."""
+    """The samples of `python -m tests.benchmarks` by row and peer, in the order of the rounds."""
 
     def __init__(self, effort: Effort, peers: Sequence[type[Peer]] = PEERS) -> None:
         self.peers = peers
@@ -109,7 +187,7 @@ def markdown(outcome: Report) -> str:
     return "\n\n".join(("\n".join(f"| {' | '.join(line)} |" for line in table), *outcome.notes())) + "\n"
 
 
-def renew(page: Path, outcome: Report, mark: str = BEGIN) -> None:
+def renew(page: Path, outcome: Report, mark: str) -> None:
     """Put the table between `mark` and `END` in a page; raises `ValueError` if it lacks them."""
     text = page.read_text("utf-8")
     before, begin, rest = text.partition(mark)

@@ -18,10 +18,10 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping
 from pathlib import Path
 
+import confluent_kafka
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -48,7 +48,9 @@ PAUSE_S = 0.01
 KAFKA = "4.3.2"
 LEVELS = {"flushed": "commit", "unflushed": "interval"}
 MARK = "<!-- server: `python -m tests.benchmarks.server --markdown` writes what follows -->"
-STARTUP_MARK = "<!-- startup: `python -m tests.benchmarks.server --startup --markdown` writes what follows -->"
+
+Round = dict[tuple[str, str], float]
+"""The costs of one broker in one round, by name and unit."""
 
 
 def produce(bootstrap: str, topic: str, count: int, value: bytes = VALUE) -> float:
@@ -138,34 +140,10 @@ def start_test_broker() -> float:
     return elapsed_ms
 
 
-@dataclass
-class Outcome:
-    """Medians by row: kafkalite's, then Apache Kafka's if it was measured."""
-
-    details: str
-    load: float = field(default_factory=lambda: os.getloadavg()[0])
-    rows: dict[str, Sequence[float]] = field(default_factory=dict)
-
-    def table(self) -> list[list[str]]:
-        lines = [
-            [name, *map(report.number, (own, *kafka)), *(report.number(own / kafka_value) for kafka_value in kafka)]
-            for name, (own, *kafka) in self.rows.items()
-        ]
-        return [["Measurement", "kafkalite", "Apache Kafka", "kafkalite / Kafka"][: len(lines[0])], *lines]
-
-    def notes(self) -> Iterator[str]:
-        yield (
-            f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start; "
-            f"kafkalite {kafkalite.__version__}. {self.details}"
-        )
-
-
-def measure_startup() -> Outcome:
-    outcome = Outcome(f"The median is that of {STARTS} starts.")
+def print_startup() -> None:
     first, *later = (start_test_broker() for _ in range(1 + STARTS))
-    outcome.rows["first broker in a process, with the server's imports, ms"] = [first]
-    outcome.rows["each later broker: median, ms"] = [statistics.median(later)]
-    return outcome
+    print(f"The first broker in a process, with the server's imports: {report.number(first)} ms")
+    print(f"The median of {STARTS} later brokers: {report.number(statistics.median(later))} ms")
 
 
 def cpu_seconds(broker: Broker) -> float:
@@ -206,39 +184,39 @@ def cpu_per_record(broker: Broker, settings: Mapping[str, str], long_polls: int)
         return (cpu_seconds(broker) - used) / AWAITED * 1e6
 
 
-def long_poll_round(broker: Broker, settings: Mapping[str, str]) -> dict[str, float]:
+def long_poll_round(broker: Broker, settings: Mapping[str, str]) -> Round:
     return {
-        f"one record beside {count} idle long polls, CPU µs": cpu_per_record(broker, settings, count)
+        (f"one record beside {count} idle long polls: CPU time", "µs"): cpu_per_record(broker, settings, count)
         for count in (0, LONG_POLLS)
     }
 
 
-def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> dict[str, float]:
-    """Return one round's measurements, by their names. `settings` are those of the topic."""
+def round_of(broker: Broker, count: int, settings: Mapping[str, str]) -> Round:
+    """Return one round's costs. `settings` are those of the topic."""
     topic = new_topic(broker, settings)
     used = cpu_seconds(broker)
-    produced = produce(broker.bootstrap, topic, count)
+    produce_rate = produce(broker.bootstrap, topic, count)
     used = cpu_seconds(broker) - used
-    consumed = consume(broker.bootstrap, topic, count)
+    consume_rate = consume(broker.bootstrap, topic, count)
     singles = acknowledge(broker.bootstrap, topic)
-    transacted = transact(broker.bootstrap, topic)
+    transaction_rate = transact(broker.bootstrap, topic)
     return {
-        "one record acknowledged: median, µs": statistics.median(singles),
-        "one record acknowledged: p99, µs": percentile(singles, 0.99),
-        "transactions of one record, per second": transacted,
-        f"one record in each of {PARTITIONS:,} partitions, ms": spread(broker.bootstrap),
-        "produce in batches, records/s": produced,
-        "produce in batches, CPU ns per record": max(used, 0.01) / count * 1e9,
-        "consume, records/s": consumed,
-        "process startup, ms": broker.start_s * 1000,
-        "memory, MB": broker.memory_mb(),
+        ("one record acknowledged: median", "µs"): statistics.median(singles),
+        ("one record acknowledged: p99", "µs"): percentile(singles, 0.99),
+        ("a transaction of one record", "µs"): 1e6 / transaction_rate,
+        (f"one record in each of {PARTITIONS:,} partitions", "ms"): spread(broker.bootstrap),
+        ("produce in batches, per record", "µs"): 1e6 / produce_rate,
+        ("produce in batches, per record: CPU time", "µs"): max(used, 0.01) / count * 1e6,
+        ("consume, per record", "µs"): 1e6 / consume_rate,
+        ("process startup", "ms"): broker.start_s * 1000,
+        ("memory", "MB"): broker.memory_mb(),
     } | long_poll_round(broker, settings)
 
 
-def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float]]:
+def compare(level: str, options: argparse.Namespace) -> list[report.Cost]:
     """Run both brokers at one level of durability, and return the medians of their rounds."""
-    with tempfile.TemporaryDirectory() as directory:
-        home = Path(directory)
+    with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:
+        home = Path(directory).resolve()
         port = reserve_port()
         kafkalite.connect(home / "shop.klite", durability=LEVELS[level]).close()
         serve = [sys.executable, "-m", "kafkalite", "serve", str(home / "shop.klite"), "--port", str(port)]
@@ -257,10 +235,12 @@ def compare(level: str, options: argparse.Namespace) -> dict[str, Sequence[float
                 for _ in range(options.rounds)
             ]
 
-    return {
-        f"{level}: {name}": [statistics.median(measurements[side][name] for measurements in rounds) for side in (0, 1)]
-        for name in rounds[0][0]
-    }
+    costs = []
+    for name, unit in rounds[0][0]:
+        own_median = statistics.median(own_round[name, unit] for own_round, _ in rounds)
+        kafka_median = statistics.median(kafka_round[name, unit] for _, kafka_round in rounds)
+        costs.append(report.Cost(f"{level}: {name}", unit, own_median, kafka_median))
+    return costs
 
 
 def main() -> None:
@@ -271,17 +251,24 @@ def main() -> None:
     parser.add_argument("--startup", action="store_true", help="measure only the startup time of the test broker")
     parser.add_argument("--long-polls", action="store_true", help="measure only the cost of idle long polls")
     parser.add_argument("--markdown", type=Path, metavar="PAGE", help="write the table into this page")
+    report.add_directory_option(parser)
     options = parser.parse_args()
     if options.startup:
-        outcome = measure_startup()
-    else:
-        outcome = Outcome(f"Apache Kafka {KAFKA}. Medians of {options.rounds} rounds of {options.records:,} records.")
-        for level in [options.only] if options.only else LEVELS:
-            sys.stderr.write(f"{level} ...\n")
-            outcome.rows |= compare(level, options)
-    report.show(outcome)
+        print_startup()
+        return
+
+    conditions = report.Conditions(options.directory)
+    costs = []
+    for level in [options.only] if options.only else LEVELS:
+        sys.stderr.write(f"{level} ...\n")
+        costs += compare(level, options)
+
+    versions = [f"Apache Kafka {KAFKA}", f"confluent-kafka {confluent_kafka.__version__}"]
+    note = f"{conditions.describe(versions)} Medians; rounds: {options.rounds}, of {options.records:,} records each."
+    comparison = report.Comparison("Apache Kafka", costs, note)
+    report.show(comparison)
     if options.markdown:
-        report.renew(options.markdown, outcome, STARTUP_MARK if options.startup else MARK)
+        report.renew(options.markdown, comparison, MARK)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ CAPTION: Final = "Elapsed time: lower is better. Each panel has its own scale."
 
 
 class Row(NamedTuple):
-    """A row of the overview. `cells` has the measurement of each system that took part, such as "1,250 µs"."""
+    """A row of the overview. `cells` has each measured system's time, and a peer's ratio: "250 µs (0.80)"."""
 
     title: str
     cells: dict[str, str]
@@ -42,7 +42,7 @@ def read_rows(page: str) -> list[Row]:
 
 def table(rows: Sequence[Row]) -> str:
     """Return the README's table, between its marks."""
-    lines = [f"| {overview.HEADING} | {OWN} | Alternatives |", "|---|---:|---|"]
+    lines = [f"| {report.HEADING} | {OWN} | Alternatives (kafkalite / alternative) |", "|---|---:|---|"]
     for row in rows:
         alternatives = "; ".join(f"{system} {cell}" for system, cell in row.cells.items() if system != OWN)
         lines.append(f"| {row.title} | {row.cells[OWN]} | {alternatives} |")
@@ -59,7 +59,8 @@ LINE = 22
 
 def draw(row: Row) -> Iterator[str]:
     """Yield a title, and a bar for each system on a linear axis that starts at zero."""
-    values = {system: float(cell.split()[0].replace(",", "")) for system, cell in row.cells.items()}
+    times = {system: cell.partition(" (")[0] for system, cell in row.cells.items()}
+    values = {system: float(time.split()[0].replace(",", "")) for system, time in times.items()}
     yield f'<text x="12" y="24" font-weight="bold">{escape(row.title)}</text>'
     for number, (system, value) in enumerate(values.items()):
         y = 36 + LINE * number
@@ -67,7 +68,7 @@ def draw(row: Row) -> Iterator[str]:
         color = "#2f7ed8" if system == OWN else "#b6bfc9"
         yield f'<text x="{LABELS - 6}" y="{y + 12}" text-anchor="end">{escape(system)}</text>'
         yield f'<rect x="{LABELS}" y="{y}" width="{width}" height="16" fill="{color}"/>'
-        yield f'<text x="{LABELS + width + 5:.1f}" y="{y + 12}">{row.cells[system]}</text>'
+        yield f'<text x="{LABELS + width + 5:.1f}" y="{y + 12}">{times[system]}</text>'
 
 
 def chart(rows: Sequence[Row]) -> str:

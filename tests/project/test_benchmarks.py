@@ -1,6 +1,8 @@
 """The benchmarks run, and their arithmetic is right; no measurement is asserted."""
 
 import json
+import platform
+import re
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -9,10 +11,12 @@ from xml.etree import ElementTree as ET
 import pytest
 
 import kafkalite
+from kafkalite.system import disk
 from tests.benchmarks import (
     calls,
     events,
     growth,
+    large,
     overview,
     overview_systems,
     pipelines,
@@ -40,6 +44,12 @@ def checked_stores(monkeypatch: pytest.MonkeyPatch) -> None:
         close(store)
 
     monkeypatch.setattr(kafkalite.Store, "close", check_and_close)
+
+
+@pytest.fixture
+def markdown_output(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tables are printed as Markdown, because rich would wrap their lines."""
+    monkeypatch.setitem(sys.modules, "rich.console", None)
 
 
 @pytest.fixture
@@ -72,26 +82,22 @@ def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture
     ] == []
 
 
+@pytest.mark.usefixtures("markdown_output")
 @pytest.mark.parametrize("section", [section.things for section in growth.SECTIONS])
-def test_growth_is_measured_and_plotted(section: str, tmp_path: Path) -> None:
-    page = tmp_path / PAGE.name
-    page.write_bytes(PAGE.read_bytes())
-    assert growth.main(["--quick", "--only", section, "--markdown", str(page), "--directory", str(tmp_path)]) == 0
-    title = f"1 to 100 {section}"
-    assert f"| {title} " in page.read_text("utf-8")
-    assert title in ET.parse(tmp_path / growth.IMAGE).getroot().itertext()
+def test_growth_is_measured(section: str, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    assert growth.main(["--quick", "--only", section, "--directory", str(tmp_path)]) == 0
+
+    assert f"| 1 to 100 {section} " in capsys.readouterr().out
 
 
-def test_the_event_store_is_compared_with_sqlite(tmp_path: Path) -> None:
-    page = tmp_path / PAGE.name
-    stores = tmp_path / "stores"
-    page.write_bytes(PAGE.read_bytes())
-    stores.mkdir()
-    assert events.main(["--events", "1000", "--markdown", str(page), "--directory", str(stores)]) == 0
-    section = page.read_text("utf-8").partition(events.MARK)[2].partition(report.END)[0]
-    assert "| replay, after merging " in section
-    assert "1,000 events from 1,000 flights" in section
-    assert not list(stores.iterdir())
+@pytest.mark.usefixtures("markdown_output")
+def test_the_event_store_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    assert events.main(["--events", "1000", "--directory", str(tmp_path)]) == 0
+
+    shown = capsys.readouterr().out
+    assert "| replay, after merging " in shown
+    assert "1,000 events from 1,000 flights" in shown
+    assert not list(tmp_path.iterdir())
 
 
 def test_the_ratio_of_the_event_store_is_kafkalites_cost_over_sqlites() -> None:
@@ -108,9 +114,24 @@ def test_a_peers_cell_has_its_measurement_and_the_ratio_to_kafkalites(outcome: r
     ]
 
 
-def test_the_ratio_of_the_server_is_kafkalites_measurement_over_kafkas() -> None:
-    assert server.Outcome("", rows={"both": [2, 4]}).table()[1:] == [["both", "2.00", "4.00", "0.50"]]
-    assert server.Outcome("", rows={"one": [2]}).table() == [["Measurement", "kafkalite"], ["one", "2.00"]]
+def test_the_ratio_of_a_comparison_is_kafkalites_cost_over_the_peers() -> None:
+    costs = [report.Cost("both", "µs", 2, 4), report.Cost("one", "s", 2), report.Cost("free", "kB", 2, 0)]
+
+    assert report.Comparison("peer", costs, "").table() == [
+        [report.HEADING, "kafkalite", "peer", "kafkalite / peer"],
+        ["both", "2.00 µs", "4.00 µs", "0.50"],
+        ["one", "2.00 s", "-", "-"],
+        ["free", "2.00 kB", "0.00 kB", "-"],
+    ]
+
+
+def test_the_conditions_name_the_date_the_file_system_and_the_versions(tmp_path: Path) -> None:
+    sentence = report.Conditions(tmp_path).describe(["SQLite 3.0"])
+
+    assert re.match(r"Measured on \d{4}-\d\d-\d\d: ", sentence)
+    assert f", {disk.file_system_type(tmp_path)}" in sentence
+    assert f"Python {platform.python_version()}; kafkalite {kafkalite.__version__} " in sentence
+    assert sentence.endswith(", SQLite 3.0.")
 
 
 def test_a_pipelines_rate_is_relative_to_the_first_program_of_its_workload() -> None:
@@ -129,15 +150,15 @@ def test_a_key_whose_calls_are_not_in_sequence_fails_the_benchmark(events: list[
         pipelines.check_order(events, flights)
 
 
-def test_the_readme_has_the_overviews_medians_of_the_systems_that_took_part() -> None:
+def test_the_readme_has_the_overviews_medians_and_ratios_of_the_systems_that_took_part(tmp_path: Path) -> None:
     row = overview.ROWS[0]
-    outcome = overview.Outcome(overview.QUICK)
+    outcome = overview.Outcome(overview.QUICK, report.Conditions(tmp_path))
     outcome.samples[row, overview_systems.Kafkalite] = [0.009, 0.001, 0.002]
     outcome.samples[row, overview_systems.Redis] = [0.000_004]
 
     rows = summary.read_rows(f"{overview.MARK}\n{report.markdown(outcome)}{report.END}")
 
-    assert f"| {row.name} | 2,000 µs | Redis 4.00 µs |" in summary.table(rows[:1]).splitlines()
+    assert f"| {row.name} | 2,000 µs | Redis 4.00 µs (500) |" in summary.table(rows[:1]).splitlines()
 
 
 def test_the_page_has_every_row_of_the_overview() -> None:
@@ -167,7 +188,7 @@ def test_the_chart_and_the_readme_agree_with_the_page(tmp_path: Path) -> None:
 
 
 def test_the_bars_of_the_chart_are_proportional() -> None:
-    parts = "".join(summary.draw(summary.Row("Append", {"kafkalite": "500 µs", "SQLite": "2,000 µs"})))
+    parts = "".join(summary.draw(summary.Row("Append", {"kafkalite": "500 µs", "SQLite": "2,000 µs (0.25)"})))
     widths = [float(bar.attrib["width"]) for bar in ET.fromstring(f"<g>{parts}</g>").iter("rect")]
     assert widths == [summary.BARS / 4, summary.BARS]
 
@@ -194,8 +215,8 @@ def test_without_rich_the_table_is_markdown(
 
 def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: Path) -> None:
     page = tmp_path / "page.md"
-    page.write_text(f"before\n{report.BEGIN}\nold\n{report.END}\nafter\n")
-    report.renew(page, outcome)
+    page.write_text(f"before\n{overview.MARK}\nold\n{report.END}\nafter\n")
+    report.renew(page, outcome, overview.MARK)
     text = page.read_text()
     assert text.startswith("before\n")
     assert text.endswith("after\n")
@@ -207,15 +228,8 @@ def test_a_page_without_marks_is_left_alone(outcome: report.Outcome, tmp_path: P
     page = tmp_path / "page.md"
     page.write_text("mine\n")
     with pytest.raises(ValueError, match="no place"):
-        report.renew(page, outcome)
+        report.renew(page, outcome, overview.MARK)
     assert page.read_text() == "mine\n"
-
-
-def test_the_page_shows_every_row() -> None:
-    page = PAGE.read_text("utf-8")
-    assert [
-        row.name for experiment in EXPERIMENTS for row in experiment.rows if f"| {row.name}, {row.unit} " not in page
-    ] == []
 
 
 def test_three_hosts_are_shown_beside_each_other_system() -> None:
@@ -227,5 +241,16 @@ def test_three_hosts_are_shown_beside_each_other_system() -> None:
     assert lines[replicas.OUTAGE.name] == ["3.00 ms", report.NOTHING, "8.00 ms", "8.00 ms"]
 
 
-def test_the_page_has_a_place_for_three_hosts() -> None:
-    assert report.END in PAGE.read_text("utf-8").partition(replicas.MARK)[2]
+def test_the_page_has_a_place_for_each_of_its_three_tables() -> None:
+    marks = re.findall(r"(?m)^<!-- (?!no-run).*", PAGE.read_text("utf-8"))
+
+    assert marks == [overview.MARK, report.END, large.MARK, report.END, server.MARK, report.END]
+
+
+def test_the_page_lists_every_command() -> None:
+    modules = Path(report.__file__).parent.glob("[a-z]*.py")
+    commands = {module.stem for module in modules if 'if __name__ == "__main__"' in module.read_text("utf-8")}
+    commands.remove("pipeline_stages")  # Only `pipelines` starts it.
+    section = PAGE.read_text("utf-8").partition("## Run the benchmarks")[2]
+
+    assert set(re.findall(r"tests\.benchmarks\.(\w+)", section)) == commands

@@ -1,6 +1,7 @@
 """Soak tests that extend `tests/project/test_benchmarks.py`."""
 
 import contextlib
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,12 @@ import kafkalite
 from tests.benchmarks import everyday, jobs, large, lone, overview, pipelines, queues, replicas, report, summary
 
 pytestmark = pytest.mark.release
+
+
+@pytest.fixture(autouse=True)
+def markdown_output(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tables are printed as Markdown, because rich would wrap their lines."""
+    monkeypatch.setitem(sys.modules, "rich.console", None)
 
 
 @pytest.mark.needs("etcd")
@@ -22,48 +29,43 @@ def test_three_hosts_are_measured_and_leave_no_process_behind(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("django", [pytest.param(False, marks=pytest.mark.needs("redis-server")), True])
-def test_job_queues_are_measured_and_leave_no_process_behind(tmp_path: Path, django: bool) -> None:
-    mark, measured = (jobs.DJANGO_MARK, queues.DJANGO_QUEUES) if django else (jobs.MARK, queues.QUEUES)
-    page = tmp_path / "page.md"
-    stores = tmp_path / "stores"
-    page.write_text((jobs.PROJECT / "docs" / "benchmarks.md").read_text("utf-8"), "utf-8")
-    stores.mkdir()
+def test_job_queues_are_measured_and_leave_no_process_behind(
+    tmp_path: Path, django: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    measured = queues.DJANGO_QUEUES if django else queues.QUEUES
     sizes = ["--rounds", "1", "--backlog", "20", "--samples", "5", *["--django"] * django]
-    assert jobs.main([*sizes, "--directory", str(stores), "--markdown", str(page)]) == 0
-    section = page.read_text("utf-8").partition(mark)[2].partition(report.END)[0]
-    assert "backlog of 20 jobs" in section
-    assert [queue.name for queue in measured if f" {queue.name} |" not in section] == []
-    assert section.count("jobs/s") == section.count(" ms |") == 4 * len(measured)
-    assert not list(stores.iterdir())
+    assert jobs.main([*sizes, "--directory", str(tmp_path)]) == 0
+    shown = capsys.readouterr().out
+    assert "backlog of 20 jobs" in shown
+    assert [queue.name for queue in measured if f" {queue.name} |" not in shown] == []
+    assert shown.count("jobs/s") == shown.count(" ms |") == 4 * len(measured)
+    assert not list(tmp_path.iterdir())
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user
-            assert not (process / "cwd").readlink().is_relative_to(stores)
+            assert not (process / "cwd").readlink().is_relative_to(tmp_path)
 
 
 @pytest.mark.parametrize("target", ["file", "server"])
-def test_pipelines_are_measured(target: str, tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_bytes((jobs.PROJECT / "docs" / "benchmarks.md").read_bytes())
+def test_pipelines_are_measured(target: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     sizes = ["--rounds", "1", "--records", "500", "--only", target]
 
-    assert pipelines.main([*sizes, "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+    assert pipelines.main([*sizes, "--directory", str(tmp_path)]) == 0
 
-    section = page.read_text("utf-8").partition(pipelines.MARK)[2].partition(report.END)[0]
-    assert section.count("transactional pool") == 2
-    assert section.count("32 calls") == 4
-    assert list(tmp_path.iterdir()) == [page]
+    shown = capsys.readouterr().out
+    assert shown.count("transactional pool") == 2
+    assert shown.count("32 calls") == 4
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.needs("redis-server")
-def test_everyday_work_is_measured_and_leaves_no_process_behind(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_bytes((jobs.PROJECT / "docs" / "benchmarks.md").read_bytes())
+def test_everyday_work_is_measured_and_leaves_no_process_behind(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert everyday.main(["--rounds", "1", "--directory", str(tmp_path)]) == 0
 
-    assert everyday.main(["--rounds", "1", "--directory", str(tmp_path), "--markdown", str(page)]) == 0
-
-    section = page.read_text("utf-8").partition(everyday.MARK)[2].partition(report.END)[0]
-    assert section.count(" µs |") == 2 * len(everyday.ROWS)
-    assert list(tmp_path.iterdir()) == [page]
+    shown = capsys.readouterr().out
+    assert shown.count(" µs |") == 2 * len(everyday.ROWS)
+    assert not list(tmp_path.iterdir())
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
             assert not (process / "cwd").readlink().is_relative_to(tmp_path)
@@ -98,8 +100,17 @@ def test_a_lost_or_repeated_job_fails_the_benchmark(numbers: tuple[int, ...], pr
         jobs.start_times([(number, 0) for number in numbers], 3)
 
 
-def test_the_large_store_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    assert large.main(["--events", "20000", "--directory", str(tmp_path)]) == 0
+def row_names(page: Path, mark: str) -> list[str]:
+    section = page.read_text("utf-8").partition(mark)[2].partition(report.END)[0]
+    return [line.split("|")[1].strip() for line in section.splitlines() if line.startswith("|")]
 
-    assert "| Recovery after retention and compaction, CPU s |" in capsys.readouterr().out
-    assert list(tmp_path.iterdir()) == []
+
+def test_the_large_store_is_compared_with_sqlite(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"{large.MARK}\n{report.END}\n", "utf-8")
+
+    assert large.main(["--events", "20000", "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+
+    assert row_names(page, large.MARK) == row_names(summary.PAGE, large.MARK)
+    assert report.describe_file_system(tmp_path) in page.read_text("utf-8")
+    assert list(tmp_path.iterdir()) == [page]
