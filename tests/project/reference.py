@@ -1197,7 +1197,7 @@ PAGES = {
     ),
     "query-runner.md": partial(
         package_page, "Query runner API", "kafkalite.sql",
-        "Requires the [`sql` extra](../installation.md#extras). See [streaming SQL](../how-to/streaming-sql.md).",
+        "Requires the [`sql` extra](../installation.md#extras). See [streaming SQL](../how-to/sql.md#streaming-sql).",
     ),
     "registry.md": partial(
         package_page, "Schema registry API", "kafkalite.registry",
