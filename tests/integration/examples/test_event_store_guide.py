@@ -1,12 +1,17 @@
 """The event store guide's process manager, projection and erasure, taken from the page, under kills and races."""
 
 import ast
+import itertools
+import os
 import random
+import signal
+import sqlite3
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import chdir, closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, chdir, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 
@@ -15,11 +20,12 @@ import pytest
 import kafkalite
 from tests.integration.examples.recipes_kit import RECIPE, sweep
 from tests.kit import budget
+from tests.kit.forks import Board, Forked, until
 from tests.project.docs_kit import DOCS, blocks
 
 DAY_S = 86_400
 DEMONSTRATION = ("print(", "with ", "gift = ")
-INTERRUPTED_FUNCTIONS = {"issue", "redeem", "project", "erase"}
+INTERRUPTED_FUNCTIONS = {"issue", "redeem", "apply", "project", "erase"}
 NO_CHANGE = ("", "")
 
 
@@ -173,6 +179,144 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
     print(f"{kills} kills, {paid}")
     assert paid.total() == rounds * size
     assert kills
+
+
+# A projection of several partitions, with a group
+
+PARTITIONS = 4
+ACCOUNTS = [f"account-{number}" for number in range(12)]
+HAS_STALLED, MAY_RESUME, HAS_RESUMED = range(3)
+"""The cells of the board that a stalling projector shares with the test."""
+
+
+def create_events(directory: Path) -> None:
+    with kafkalite.connect(directory / "bank.klite") as store:
+        store.topic("events", partitions=PARTITIONS, key_index=True)
+
+
+def append_events(directory: Path, model: Counter[str], chance: random.Random) -> None:
+    """Append events for every account, and apply them to the model."""
+    with ledger(directory) as bank, bank.store.transaction() as tx:
+        for account in ACCOUNTS:
+            deposit = chance.randrange(100, 1000)
+            withdrawal = chance.randrange(100)
+            tx.send(bank.events, bank.Deposited(deposit), key=account)
+            tx.send(bank.events, bank.Withdrawn(withdrawal), key=account)
+            model[account] += deposit - withdrawal
+
+
+def projector(directory: Path, change: tuple[str, str] = NO_CHANGE) -> None:
+    with ledger(directory, change) as bank:
+        bank.run_projector()
+
+
+def dying_projector(directory: Path, change: tuple[str, str], fatal_statement: int) -> None:
+    """Project until the process is killed, just before its SQL statement with that number."""
+    statements = itertools.count()
+
+    def count_statement(_: str) -> None:
+        if next(statements) == fatal_statement:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    with ledger(directory, change) as bank:
+        bank.database.set_trace_callback(count_statement)
+        bank.run_projector()
+
+
+def stalling_projector(directory: Path, change: tuple[str, str], board: Board) -> None:
+    """Stall between reading the first batch and applying it, for longer than the group waits."""
+    with ledger(directory, change) as bank:
+        apply = bank.apply
+
+        def stall_and_apply(batch: object) -> None:
+            board[HAS_STALLED] = 1
+            until(lambda: board[MAY_RESUME], "permission to resume")
+            apply(batch)
+            board[HAS_RESUMED] = 1
+
+        bank.apply = stall_and_apply
+        bank.store.consumer_group = partial(bank.store.consumer_group, max_poll_interval_ms=300)
+        bank.run_projector()
+
+
+def read_table(directory: Path, table: str) -> dict[object, int]:
+    # The connection is short-lived, because a forked child must not inherit one.
+    with closing(sqlite3.connect(directory / "balances.db", timeout=60)) as database:
+        return dict(database.execute(f"SELECT * FROM {table}"))
+
+
+def wait_until_projected(directory: Path) -> None:
+    with ledger(directory) as bank:
+        ends = {record.partition: record.offset + 1 for record in bank.events.read()}
+    assert len(ends) == PARTITIONS
+    until(lambda: read_table(directory, "positions") == ends, "the projectors to reach the end")
+
+
+def project_under_faults(directory: Path, seed: int, change: tuple[str, str] = NO_CHANGE) -> None:
+    chance = random.Random(seed)
+    model = Counter[str]()
+    board = Board()
+    create_events(directory)
+    append_events(directory, model, chance)
+
+    with ExitStack() as children:
+
+        def start(work: Callable[..., None], *arguments: object) -> Forked:
+            return children.enter_context(closing(Forked(work, directory, change, *arguments)))
+
+        stalled = start(stalling_projector, board)
+        until(lambda: board[HAS_STALLED], "the first owner to stall")
+
+        for _ in range(3):
+            victims = [start(dying_projector, chance.randrange(20)) for _ in range(2)]
+            # Events keep arriving, so each victim reaches its fatal statement.
+            while any(victim.is_running() for victim in victims):
+                append_events(directory, model, chance)
+            assert [victim.wait() for victim in victims] == [-signal.SIGKILL] * 2
+
+        survivors = [start(projector), start(projector)]
+        wait_until_projected(directory)
+        assert read_table(directory, "balances") == model, "wrong after the kills"
+
+        board[MAY_RESUME] = 1
+        until(lambda: board[HAS_RESUMED], "the first owner to apply its old batch")
+        assert read_table(directory, "balances") == model, "applied twice"
+
+        survivors.pop().kill()
+        append_events(directory, model, chance)
+        wait_until_projected(directory)
+        assert read_table(directory, "balances") == model
+        assert stalled.is_running()
+
+
+@pytest.mark.gate
+def test_a_group_projects_each_event_once_under_kills_and_a_stall(tmp_path: Path, seed: int) -> None:
+    project_under_faults(tmp_path, seed)
+
+
+@pytest.mark.full
+def test_canary_the_projection_needs_its_check_of_the_position(tmp_path: Path, seed: int) -> None:
+    with pytest.raises(AssertionError, match="applied twice"):
+        project_under_faults(tmp_path, seed, ("record.offset < start", "False"))
+
+
+def test_a_group_rebuilds_a_deleted_projection_after_an_erasure(tmp_path: Path, seed: int) -> None:
+    model = Counter[str]()
+    create_events(tmp_path)
+    append_events(tmp_path, model, random.Random(seed))
+    with ledger(tmp_path) as bank:
+        bank.run_projector(until="end")
+        # These accounts include the first event of a partition, where the rebuild starts.
+        for account in ACCOUNTS[:6]:
+            bank.accounts.append(account, key="customer")
+            del model[account]
+        bank.erase("customer")
+    (tmp_path / "balances.db").unlink()
+
+    with closing(Forked(projector, tmp_path)), closing(Forked(projector, tmp_path)):
+        wait_until_projected(tmp_path)
+
+    assert read_table(tmp_path, "balances") == model
 
 
 # Erasure
