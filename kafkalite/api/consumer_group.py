@@ -1359,7 +1359,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 "dead_letter" sends it to the dead letter topic in the same commit as its offset.
             dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
             until: "end" returns when the group, including any other members, has finished the records that existed at
-                the start. `None` keeps running, and first waits for topics that do not exist yet.
+                the start. Later ones, even those that the handler adds, are left for the next run. For jobs that add
+                jobs, use a share group with `kafkalite work --share --burst`, or tasks with `run(burst=True)`.
+                `None` keeps running, and first waits for topics that do not exist yet.
 
         Raises:
             WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan
@@ -1480,7 +1482,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 "dead_letter" sends it to the dead letter topic in the same commit as its offset.
             dead_letter: The dead letter topic or its name. Implies `on_error="dead_letter"`.
             until: "end" returns when the group, including any other members, has finished the records that existed at
-                the start. `None` keeps running, and first waits for topics that do not exist yet.
+                the start. Later ones, even those that the handler adds, are left for the next run. For jobs that add
+                jobs, use a share group with `kafkalite work --share --burst`, or tasks with `run(burst=True)`.
+                `None` keeps running, and first waits for topics that do not exist yet.
 
         Raises:
             WorkerError: A record failed permanently and `on_error` is "raise", no worker could start, the lifespan

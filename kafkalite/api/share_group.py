@@ -552,7 +552,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             on_error: With "skip", discard a record that has failed permanently. `None` means "dead_letter".
             dead_letter: The dead letter topic or its name. `None` uses the group's, or else `<group>.dead-letters`,
                 which the pool creates with a retention of 30 days.
-            until: With "end", return when all existing records are finished. With `None`, wait for new records.
+            until: With "end", return when the records that existed at the start are finished. Later ones, even those
+                that the handler adds, are left for the next run, with a warning. To finish them too, use
+                `kafkalite work --share --burst`, or tasks with `run(burst=True)`. With `None`, wait for new records.
 
         Raises:
             ConfigError: An argument is not valid, workers cannot import the handler, or the pool cannot create or use

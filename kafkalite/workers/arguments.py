@@ -178,7 +178,9 @@ def _check_limits(job_timeout: float | None, max_jobs: int | None, until: object
     if max_jobs is not None and (type(max_jobs) is not int or max_jobs < 1):
         raise ConfigError(f"max_jobs={max_jobs!r} is not valid: pass 1 or more, or None for no limit")
     if until not in (None, "end") and not callable(until):
-        raise ConfigError(f"until={until!r} is not valid: pass 'end', or None to run forever")
+        raise ConfigError(
+            f"until={until!r} is not valid: pass 'end' to finish the records that exist now, or None to run forever"
+        )
 
 
 def _check_batching(max_records: int | None, max_wait: float) -> None:

@@ -20,6 +20,7 @@ from kafkalite.api.groups.failed_jobs import dead_letter_topic
 from kafkalite.api.groups.subscription import check_topics, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.share_group import ShareGroup
+from kafkalite.backend.calls import within
 from kafkalite.backend.catch_up import GroupLaps
 from kafkalite.backend.protocols import (
     MAX_DELIVERY_COUNT,
@@ -44,7 +45,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.dead_letter import with_traceback
 from kafkalite.model import TopicPartition
-from kafkalite.runtime.log import log, warn_caller
+from kafkalite.runtime.log import log, plural, warn_caller
 from kafkalite.runtime.noop import never
 from kafkalite.system import clock, signals
 from kafkalite.system.member_file import new_pool_id
@@ -189,6 +190,22 @@ class PooledShareGroup:
             _wait_for_due_records(self.backend, [source.topic for source in self._config.sources])
             self.laps = self._group._laps(self._member)
         return True
+
+    def warn_of_added_jobs(self) -> None:
+        """Warn if jobs remain after the pool has reached its ends. Its caller may expect an empty queue."""
+        try:
+            lags = within(clock.Deadline(CALL_SECONDS), self._member.lag)
+        except KafkaliteError:
+            return  # The pool has done its work, so a failed check must not fail it.
+
+        job_count = sum(lags.values())
+        if job_count > 0:
+            _log.warning(
+                "the pool of group %r leaves %s unfinished, because until='end' excludes jobs that are added after "
+                "the start: to finish those too, use `kafkalite work --share --burst`, or tasks with run(burst=True)",
+                self.job.group_id,
+                plural(job_count, "job"),
+            )
 
     def change_topics(self, group: ShareGroup[Any, Any]) -> None:
         """Give future workers the topics of another group with the same id."""

@@ -121,7 +121,11 @@ def run_pool(
         if not pooled.prepare(workers, until, lifetime.must_stop):
             return PoolStatus((), is_stopping=True)
         hooks = Hooks(watch, watch_seconds, until, framework)
-        return Supervisor(pooled, workers, hooks, lifetime).run()
+        status = Supervisor(pooled, workers, hooks, lifetime).run()
+
+        if isinstance(pooled, PooledShareGroup) and until == "end" and not status.is_stopping:
+            pooled.warn_of_added_jobs()
+        return status
 
 
 def _max_call_seconds(handling: Handling) -> float:

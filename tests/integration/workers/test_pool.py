@@ -172,6 +172,29 @@ def test_workers_of_a_share_group_take_records_from_the_same_partition(store: ka
     assert len({pid for _, _, pid in events()}) == 2
 
 
+def test_share_group_warns_of_jobs_that_were_added_before_the_end(
+    store: kafkalite.Store, caplog: pytest.LogCaptureFixture
+) -> None:
+    jobs = fill(store, [b"first"])
+    group = store.share_group("g", "jobs")
+    late_jobs = [b"second", b"third"]
+
+    def add_jobs_once(_status: PoolStatus) -> None:
+        while late_jobs:
+            jobs.append(late_jobs.pop())
+
+    pool.run(group, handlers.handle, until="end", watch=add_jobs_once)
+
+    assert values("handled") == ["first"]
+    assert len(re.findall("2 jobs .*--burst", caplog.text)) == 1
+
+    caplog.clear()
+    group.run(handlers.handle, until="end")
+
+    assert len(values("handled")) == 3
+    assert "--burst" not in caplog.text
+
+
 def test_share_group_redelivers_a_failed_record_and_then_archives_it(store: kafkalite.Store) -> None:
     fill(store, [b"a", b"bad", b"c"])
     group = store.share_group("g", "jobs", max_delivery_count=2, dead_letter="dead")
