@@ -49,7 +49,6 @@ TICK_NS: Final = 20_000_000
 COARSE_TICK_NS: Final = 2_000_000_000
 """Like `TICK_NS`, for file systems that store whole seconds."""
 _SECOND_NS: Final = 1_000_000_000
-HOW_TO_RECOVER: Final = "close the store in all processes, then restore a backup, or run `kafkalite repair`"
 
 _Cache = TypeVar("_Cache", bound=dict[int, Any])
 
@@ -221,7 +220,9 @@ class Journal:
             fd, _, _keep_open = self._file(number)
             is_same_file = identity == disk.identity(fd)
         if not is_same_file:
-            raise StoreGoneError(f"{root.path / name} was deleted or replaced, with its records: {HOW_TO_RECOVER}")
+            raise StoreGoneError(
+                f"{root.path / name} was deleted or replaced, with its records: {segment.HOW_TO_RECOVER}"
+            )
         if is_tick_over:
             self._linked = number, modified_ns
 
@@ -601,7 +602,7 @@ class Journal:
 
 
 def _missing_error(number: int) -> CorruptRecordError:
-    return CorruptRecordError(f"segment {number} is missing: {HOW_TO_RECOVER}")
+    return CorruptRecordError(f"segment {number} is missing: {segment.HOW_TO_RECOVER}")
 
 
 def _make_room(size: int) -> None:

@@ -61,6 +61,8 @@ from kafkalite.system import disk
 from kafkalite.system.access import FileAccess
 from kafkalite.system.permissions import of_directory_store
 
+HOW_TO_RECOVER: Final = "close the store in all processes, then restore a backup, or run `kafkalite repair`"
+
 MAGIC: Final = b"klsegmnt"
 VACANT: Final = b"klvacant"
 _LAYOUT: Final = Struct(">8sH2x16sIIIqQQ")
@@ -351,7 +353,8 @@ class DirectorySegments:
 
         if header and (header.number != number or size < header.size):
             raise CorruptRecordError(
-                f"{path} says it is segment {header.number} of {header.size} bytes; the file has {size} bytes"
+                f"{path} says it is segment {header.number} of {header.size} bytes; the file has {size} bytes: "
+                f"{HOW_TO_RECOVER}"
             )
         return Region(number, 0, size, header)
 
@@ -563,12 +566,13 @@ class SingleFileSegments:
                 continue
             if start + size > file_size:
                 raise CorruptRecordError(
-                    f"{self._path} ends at byte {file_size}, within segment {number} ({size} bytes from {start})"
+                    f"{self._path} ends at byte {file_size}, within segment {number} ({size} bytes from {start}), "
+                    f"so it is truncated or an incomplete copy: {HOW_TO_RECOVER}"
                 )
             if number in starts:
                 raise CorruptRecordError(
                     f"{self._path} has segment {number} at bytes {starts[number]} and {start}: a block was written "
-                    "where it does not belong"
+                    f"where it does not belong; {HOW_TO_RECOVER}"
                 )
             starts[number] = start
 

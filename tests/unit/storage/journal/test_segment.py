@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import kafkalite
 from kafkalite.config import MIB
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import segment, superblock
@@ -281,3 +282,16 @@ def test_a_range_with_a_damaged_header_is_not_reused(tmp_path: Path) -> None:
         stream.write(b"\xff" * FIRST_SIZE)
     segments.prepare(2, FIRST_SIZE, zeros=True)
     assert segments.open(2, write=False)[1] == superblock.SIZE + FIRST_SIZE
+
+
+@pytest.mark.parametrize("name", ["shop.klite", "shop"])
+def test_opening_a_truncated_copy_names_repair(tmp_path: Path, name: str) -> None:
+    path = tmp_path / name
+    with kafkalite.connect(path) as store:
+        store.topic("orders").append(b"tea")
+    file = path if path.is_file() else min(path.glob("*.segment"))
+    file.write_bytes(file.read_bytes()[: 5 * UNIT])
+    resolve(path).index.unlink()  # A copy has no index.
+
+    with pytest.raises(CorruptRecordError, match="kafkalite repair"):
+        kafkalite.connect(path)
