@@ -21,6 +21,7 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.groups.batch_loops import PolledRecords
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.backend.protocols import Subscription
@@ -273,7 +274,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
         records = await self._take(lambda seconds_left: self._sync.poll(seconds_left, max_records=max_records), timeout)
         if records is None:
-            return []
+            return PolledRecords()
         return records
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:

@@ -20,6 +20,7 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import enclosing
 from kafkalite.api import share_group as sync
+from kafkalite.api.groups.batch_loops import PolledRecords
 from kafkalite.api.groups.closer import Closer
 from kafkalite.backend import calls
 from kafkalite.errors import ClosedError, noted_on
@@ -163,7 +164,8 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self._context.check_open()
         if self._sync is None:
             raise ClosedError(
-                f"the share group {self.group_id!r} is used outside its block: enter it with `async with`"
+                f"the share group {self.group_id!r} is used outside its block: enter it with `async with`, or get its "
+                f"lag without joining from store.admin.groups({self.group_id!r})"
             )
         return self._sync
 
@@ -233,7 +235,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
         records = await self._take(lambda seconds_left: group.poll(seconds_left, max_records=max_records), timeout)
         if records is None:
-            return []
+            return PolledRecords()
         return records
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:

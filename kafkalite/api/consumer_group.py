@@ -498,7 +498,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
 
         batch = self._take_batch(POLL, None, limit, Deadline(timeout))
         if batch is None:
-            return []
+            return PolledRecords()
 
         # Given the batch itself, the list would make two slow calls of its `__len__`.
         records = PolledRecords(iter(batch))
@@ -795,7 +795,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     def _checked_member(self) -> Member[Any]:
         member = self._member
         if member is None:
-            raise ClosedError(f"group {self.group_id!r} is used outside of its block: enter it with `with`")
+            raise ClosedError(
+                f"group {self.group_id!r} is used outside of its block: enter it with `with`, or get its lag "
+                f"without joining from store.admin.groups({self.group_id!r})"
+            )
         return member
 
     # Offsets

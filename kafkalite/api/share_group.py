@@ -19,6 +19,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api import enclosing
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
+from kafkalite.api.groups.batch_loops import PolledRecords
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.failed_jobs import default_topic_of_loop
 from kafkalite.api.groups.subscription import check_dead_letter
@@ -189,7 +190,10 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
     def _checked_acquisitions(self) -> Acquisitions:
         self._check_open()
         if not self._is_entered:
-            raise ClosedError(f"the share group {self.group_id!r} is used outside its block: enter it with `with`")
+            raise ClosedError(
+                f"the share group {self.group_id!r} is used outside its block: enter it with `with`, or get its lag "
+                f"without joining from store.admin.groups({self.group_id!r})"
+            )
         return self._acquisitions
 
     # Requesting records
@@ -280,7 +284,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             # Records that an iterator has left in flight become ready again, so this poll returns them first.
             acquisitions.switch_to(Unacknowledged(is_poll=True))
 
-            records: list[ShareRecord[K, V]] = []
+            records: list[ShareRecord[K, V]] = PolledRecords()
             while not acquisitions.is_stopped and len(records) < max_records:
                 acquired = acquisitions.take()
                 if acquired is None:

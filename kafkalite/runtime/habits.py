@@ -80,7 +80,15 @@ ADVICE: Final[dict[str, dict[tuple[str, ...], str]]] = {
         ("consume", "getmany"): "use group.poll(), or iterate over the group",
         ("consumer_group_metadata",): OFFSETS_IN_TRANSACTIONS,
         ("store_offsets",): "to choose what is committed, pass enable_auto_commit=False, and use group.commit(offsets)",
+        ("seek_to_beginning",): 'use group.seek(partition, "earliest") for each partition in group.assignment',
+        ("seek_to_end",): 'use group.seek(partition, "latest") for each partition in group.assignment',
         ("run", "run_batches"): POOLS_ARE_BLOCKING,
+    },
+    "PolledRecords": {
+        ("error", "key", "value"): (
+            "group.poll() returns a list of records, which may be empty, and raises its errors; "
+            "loop over the list, and read record.key and record.value"
+        ),
     },
     "ShareGroup": {
         ("subscribe",): f"pass the topics to {FACTORIES['ShareGroup']}",

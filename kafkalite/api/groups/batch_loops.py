@@ -15,6 +15,7 @@ from operator import length_hint
 from typing import Any, TypeVar
 
 from kafkalite.model import Record
+from kafkalite.runtime.habits import AnswersHabits
 
 T = TypeVar("T")
 
@@ -90,11 +91,11 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
         return min([end_offset, *(loop.commit_limit(end_offset) for loop in self._loops())])
 
 
-class PolledRecords(list[T]):
-    """The list that `ConsumerGroup.poll` returns."""
+class PolledRecords(list[T], metaclass=AnswersHabits):
+    """The list that a group's `poll` returns."""
 
     _loops: BatchLoops | None = None
-    """None in a list that other code has built with `type(records)(...)`, as `dataclasses.asdict` does."""
+    """None if the list is empty, is a share group's, or was built by other code, such as `dataclasses.asdict`."""
 
     def __iter__(self) -> Iterator[T]:
         records = list.__iter__(self)

@@ -22,7 +22,7 @@ from operator import eq
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, NoReturn, TypeVar, get_args, get_origin
 
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, SerializationError
 from kafkalite.formats.serde.base import (
     NO_NAN,
     Immutable,
@@ -38,6 +38,7 @@ from kafkalite.formats.serde.hints import (
     bare,
     class_of,
     generic_of,
+    is_model,
     is_typed_class,
     is_typed_dict,
     is_union,
@@ -148,7 +149,7 @@ class TypedSerde(Immutable, Generic[T]):
             data = codec.encode(value)
         except Exception as error:  # also RecursionError, and whatever a value's own hooks raise
             interrupts.reraise()
-            raise failed_write(value, self.name, error) from error
+            raise self._encoding_error(value, error) from error
 
         try:
             if self.validates:
@@ -172,7 +173,14 @@ class TypedSerde(Immutable, Generic[T]):
             raise error  # `reraise` needs to see in the traceback which module has caught the error.
         except Exception:  # noqa: BLE001  (it is the cause of the new error)
             interrupts.reraise()
-            raise failed_write(value, self.name, error) from error
+            raise self._encoding_error(value, error) from error
+
+    def _encoding_error(self, value: T, error: Exception) -> SerializationError:
+        """Create the error for a value that the codec cannot encode."""
+        if self.tp is Any and is_model(type(value)):
+            advice = f"a Pydantic model needs its class as the topic's type, as in value={type_name(type(value))}"
+            return failed_write(value, self.name, advice)
+        return failed_write(value, self.name, error)
 
     def _check_nulls(self, value: T, data: bytes) -> None:
         """Check JSON that contains a null, as `serialize` does. The accelerator calls this after it has encoded."""

@@ -13,7 +13,8 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, aio, tasks
-from kafkalite.errors import ConfigError, DeserializationError, SerializationError, TopicSettingsError
+from kafkalite.api.groups import batch_loops
+from kafkalite.errors import ClosedError, ConfigError, DeserializationError, SerializationError, TopicSettingsError
 from kafkalite.runtime.habits import ADVICE
 from kafkalite.storage.engine import DEFAULT_TIMEOUT
 from tests.unit.contract.kit import only
@@ -70,6 +71,8 @@ def test_a_foreign_method_names_ours_and_is_not_listed(store: Store) -> None:
             (producer, "produce", "producer.send"),
             (producer, "send_and_wait", "topic.append"),
             (store.consumer_group("billing", topic), "subscribe", "store.consumer_group"),
+            (store.consumer_group("billing", topic), "seek_to_beginning", 'group.seek.*"earliest"'),
+            (store.consumer_group("billing", topic), "seek_to_end", 'group.seek.*"latest"'),
             (store.share_group("mailers", topic), "subscribe", "store.share_group"),
         ]:
             instance = getattr(owner, "wrapped", owner)  # with asyncio, inspect the object inside the test's adapter
@@ -113,7 +116,8 @@ def test_the_advice_names_only_methods_that_exist() -> None:
 
 @pytest.mark.parametrize("class_name", sorted(ADVICE.keys() - {"module"}))
 def test_every_foreign_name_gives_its_advice_and_is_hidden(class_name: str) -> None:
-    classes = [getattr(package, class_name) for package in (kafkalite, aio, tasks) if hasattr(package, class_name)]
+    modules = (kafkalite, aio, tasks, batch_loops)
+    classes = [getattr(module, class_name) for module in modules if hasattr(module, class_name)]
     assert classes
 
     for owner in classes:
@@ -163,6 +167,52 @@ def test_committing_a_record_shows_the_offsets_to_pass(store: Store) -> None:
         group.commit(eval(str(raised.value).partition(" pass ")[2]))
 
         assert group.committed() == {kafkalite.TopicPartition("orders", 0): 1}
+
+
+@only("file")
+@pytest.mark.parametrize("factory", ["consumer_group", "share_group"])
+def test_using_a_poll_as_one_message_says_to_loop_over_it(store: Store, factory: str) -> None:
+    topic = store.topic("orders")
+    topic.append(b"tea")
+
+    with getattr(store, factory)("billing", topic) as group:
+        polled = group.poll(None)
+        empty = group.poll(0)
+
+    assert len(polled) == 1
+    assert empty == []
+    for records in polled, empty:
+        with pytest.raises(AttributeError, match="returns a list"):
+            records.error()
+        with pytest.raises(AttributeError, match="returns a list"):
+            records.value()
+
+
+@only("file")
+@pytest.mark.parametrize("factory", ["consumer_group", "share_group"])
+def test_the_lag_of_a_group_that_is_not_entered_names_the_admin_api(store: Store, factory: str) -> None:
+    group = getattr(store, factory)("billing", store.topic("orders"))
+
+    with pytest.raises(ClosedError, match=re.escape("store.admin.groups('billing')")):
+        group.lag()
+
+
+@only("file")
+def test_sending_a_pydantic_model_as_plain_json_names_its_class(store: Store) -> None:
+    pydantic = pytest.importorskip("pydantic")
+    order_class = pydantic.create_model("Order", item=(str, ...))
+    order = order_class(item="tea")
+    topic = store.topic("orders", value=kafkalite.JSON)
+
+    with pytest.raises(SerializationError, match="value=Order"):
+        topic.append(order)
+    with pytest.raises(SerializationError, match="value=Order"):
+        topic.append_many([order])
+    with store.producer() as producer, pytest.raises(SerializationError, match="value=Order"):
+        producer.send(topic, order)
+    store.topic("orders", value=order_class).append(order)
+
+    assert [record.value for record in topic.read()] == [{"item": "tea"}]
 
 
 @only("file")
