@@ -393,6 +393,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
     def items(self) -> AsyncIterator[Record[K, V]]:
         """Read the topic as a table: the latest record of each key, excluding tombstones.
 
+        Unlike `dict.items`, this yields `Record` objects, not pairs: use `record.key` and `record.value`.
+
         The topic must have `key_index=True`, except on Apache Kafka, where it is scanned instead. On a local store,
         memory use grows with the number of keys, not with the size of the values.
 

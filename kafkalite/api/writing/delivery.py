@@ -78,7 +78,11 @@ class Pending(Protocol):
 
 @final
 class Delivery(Generic[T], metaclass=AnswersHabits):
-    """A future for the outcome of `send` (`RecordMetadata`) or `send_many` (`OffsetRanges`)."""
+    """The eventual outcome of `send` (`RecordMetadata`) or `send_many` (`OffsetRanges`).
+
+    Wait for it with `result`. It cannot be awaited, and is not a `concurrent.futures.Future`, so `asyncio.wrap_future`
+    and `concurrent.futures.wait` reject it. With asyncio, open the store with `kafkalite.aio.connect`.
+    """
 
     __slots__ = ("_pending", "_token")
 
