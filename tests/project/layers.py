@@ -329,6 +329,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("tasks", "system.init_process"): "a pool may be PID 1",
     ("contrib.django.worker", "system.init_process"): "as `tasks`",
     ("tasks.app", "api.handle"): "a test must not write to the real store",
+    ("console.query", "api.query_result"): "tells the key of a row from a column that is named `key`",
     ("console.tasks", "tasks"): "shows tasks without their application",
     ("contrib.django", "tasks"): "takes the place of `tasks.app`, on the same runner and pool",
     ("tasks", "api.interception"): "runs the interceptors for each enqueue and each attempt",
