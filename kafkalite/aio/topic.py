@@ -428,7 +428,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
                 only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
-                transaction, a read to the "end" includes the records that the transaction has sent with this key.
+                transaction, a read to the "end" requires the key index, makes the key a precondition of the commit,
+                and includes the records that the transaction has sent with it. With another `until`, it does not.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
                 are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
@@ -447,6 +448,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration, or the read cannot catch up with compaction.
             ConfigError: A position or the partition is invalid, or `key` is `None`.
+            TopicSettingsError: A transaction cannot check `key`, because the topic has no key index.
+            UnsupportedError: A transaction cannot check `key`, because the store is an Apache Kafka cluster.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
@@ -478,7 +481,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             partition: The partition to read. `None` reads all of them.
             key: Read only the records with this key. With `key_index=True`, this reads no other records, and looks
                 only in the key's partition. Otherwise it scans the topic. Omit it to read all records. Inside a
-                transaction, a read to the "end" includes the records that the transaction has sent with this key.
+                transaction, a read to the "end" requires the key index, makes the key a precondition of the commit,
+                and includes the records that the transaction has sent with it. With another `until`, it does not.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
                 partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
                 are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
@@ -496,6 +500,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             OffsetOutOfRangeError: `start` is outside a partition's offsets, or unread records were removed during
                 iteration, or the read cannot catch up with compaction.
             ConfigError: A position or the partition is invalid, or `key` is `None`.
+            TopicSettingsError: A transaction cannot check `key`, because the topic has no key index.
+            UnsupportedError: A transaction cannot check `key`, because the store is an Apache Kafka cluster.
             DeserializationError: During iteration, a record does not match the topic's types. Iteration can continue.
             CorruptRecordError: During iteration, a batch failed its checksum.
             ConcurrentUseError: Two tasks are waiting on the same iterator.
@@ -519,14 +525,17 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=sync.Topic):
             n: The maximum number of records per partition. If compaction replaces unread ones, the read continues
                 toward their replacements, up to this number.
             key: Read only the records with this key, tombstones included. Without `key_index=True`, this scans all
-                partitions backward until it has found them. Omit it for any key. Inside a transaction, this includes
-                the records that the transaction has sent with this key.
+                partitions backward until it has found them. Omit it for any key. Inside a transaction, this requires
+                the key index, makes the key a precondition of the commit, and includes the records that the
+                transaction has sent with it.
 
         Returns:
             An asynchronous iterator of records, oldest first within each partition.
 
         Raises:
             ConfigError: `n` is negative or not an integer, or `key` is `None`.
+            TopicSettingsError: A transaction cannot check `key`, because the topic has no key index.
+            UnsupportedError: A transaction cannot check `key`, because the store is an Apache Kafka cluster.
         """
         self._context.check_open()
         sync._check_tail(n)

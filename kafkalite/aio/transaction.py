@@ -53,8 +53,13 @@ class Transaction(metaclass=AnswersHabits):
     propagates. A cancellation during the commit is raised once the outcome is known, and the deliveries report that
     outcome.
 
-    Nothing inside the block bypasses the transaction. Lookups by key read through it, and other ways to write to the
-    same store raise `TransactionStateError`, except inside `Store.autocommit`.
+    A transaction takes no lock, so others can write while it is open. Only its reads by key are checked at the commit,
+    which fails if such a key has changed: `get`, and a topic's `tail`, `read` and `batches` with `key=` and the default
+    `until`. They require `key_index=True`, and see the transaction's own records. Any other read, such as a scan
+    without a key, `items` or SQL, sees only what is stored, and is not checked.
+
+    Inside the block, other ways to write to the same store raise `TransactionStateError`, except inside
+    `Store.autocommit`.
 
     `send`, `send_many`, `cancel`, `send_offsets` and `apply` take effect in the order of their calls, even without
     `await`. If one fails and the program does not receive the error, the commit aborts the transaction and raises it.

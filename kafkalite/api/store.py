@@ -363,6 +363,10 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         Inside its block, write with `Transaction.send`. A call that would bypass the transaction, such as
         `Topic.append`, raises `TransactionStateError` unless it is inside `autocommit`.
 
+        A transaction takes no lock. Only its reads by key, which require `key_index=True`, are checked at the commit:
+        if another writer has changed such a key, it raises `OffsetConflictError`. A scan without a key is a snapshot
+        of what is stored, and is not checked.
+
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
                 the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.

@@ -56,7 +56,9 @@ from kafkalite.errors import (
     RecordTooLargeError,
     StoreBusyError,
     StoreFullError,
+    TopicSettingsError,
     TransactionStateError,
+    UnsupportedError,
     noted_on,
     text_of,
 )
@@ -317,8 +319,13 @@ class Transaction(metaclass=AnswersHabits):
     Create one with `Producer.transaction` or `Store.transaction`, and use it for a single `with` block. Records are
     buffered in memory. Exiting the block commits them; an exception aborts the transaction and propagates.
 
-    Nothing inside the block bypasses the transaction. Lookups by key read through it, and other ways to write to the
-    same store raise `TransactionStateError`, except inside `Store.autocommit`.
+    A transaction takes no lock, so others can write while it is open. Only its reads by key are checked at the commit,
+    which fails if such a key has changed: `get`, and a topic's `tail`, `read` and `batches` with `key=` and the default
+    `until`. They require `key_index=True`, and see the transaction's own records. Any other read, such as a scan
+    without a key, `items` or SQL, sees only what is stored, and is not checked.
+
+    Inside the block, other ways to write to the same store raise `TransactionStateError`, except inside
+    `Store.autocommit`.
 
     A topic handle may come from any connection to the same file, or to the same cluster.
 
@@ -513,7 +520,7 @@ class Transaction(metaclass=AnswersHabits):
         return next(decode_records(fetched))
 
     def _read_history(self, topic: Topic[K, V], key: K, partition: int | None, last_count: int | None) -> list[Fetched]:
-        """Return the records of a key that were sent so far. With a key index, the key becomes a precondition.
+        """Return the records of a key that were sent so far, and make the key a precondition.
 
         The caller holds `_lock`, and reads the stored records afterward. If those are newer than the precondition, the
         commit fails.
@@ -526,16 +533,25 @@ class Transaction(metaclass=AnswersHabits):
         state = encoder.state
         source = Source(state, encoder.key_serde, encoder.value_serde)
         view = self._view(state)
-        if state.settings["key_index"]:
+        # The lookup decides whether there is a key index, because the settings in `state` may be outdated.
+        try:
             view.get(source, encoder, raw_key, partition)
-            if partition is None:
-                partition = encoder.partition_of(raw_key)
-        else:
-            # A producer's records belong between the stored ones and those of this transaction.
-            write_order.store_sends_of_key(self._backend, state.name, raw_key)
+        except TopicSettingsError:
+            raise TopicSettingsError(
+                f"topic {state.name!r} has no key index, so the transaction cannot check at its commit that a key it "
+                "has read is unchanged: create the topic with key_index=True, or call topic.alter(key_index=True). "
+                "For an unchecked scan, read inside `with store.autocommit():`"
+            ) from None
+        except UnsupportedError:
+            raise UnsupportedError(
+                "Apache Kafka has no key index, so the transaction cannot check at its commit that a key it has read "
+                f"is unchanged: keep topic {state.name!r} in a kafkalite store or server, with key_index=True. For an "
+                "unchecked scan, read inside `with store.autocommit():`"
+            ) from None
 
-        partitions = range(state.partition_count) if partition is None else [partition]
-        return view.sent_records(source, raw_key, partitions, last_count)
+        if partition is None:
+            partition = encoder.partition_of(raw_key)
+        return view.sent_records(source, raw_key, partition, last_count)
 
     def _view(self, topic: TopicState) -> TopicView:
         if topic not in self._views:

@@ -103,16 +103,11 @@ class TopicView:
             return None
         return _as_fetched(source, key_partition, key, sent_record)
 
-    def sent_records(
-        self, source: Source, key: bytes, partitions: Iterable[int], last_count: int | None
-    ) -> list[Fetched]:
-        """Return the records of a key that were sent to these partitions, including tombstones, or the last ones."""
+    def sent_records(self, source: Source, key: bytes, partition: int, last_count: int | None) -> list[Fetched]:
+        """Return the records of a key that were sent to a partition, including tombstones, or the last ones."""
         start = 0 if last_count is None else -last_count
-        records = []
-        for partition in partitions:
-            written = self._writes.get((partition, key), [])
-            records += [_as_fetched(source, partition, key, record) for record in written[start:]]
-        return records[start:]
+        written = self._writes.get((partition, key), [])
+        return [_as_fetched(source, partition, key, record) for record in written[start:]]
 
     def is_latest_sent(self, partition: int, key: bytes | None, offset: int) -> bool:
         """Return whether a key was read, and an `expected_key_offset` stands for its latest sent record."""

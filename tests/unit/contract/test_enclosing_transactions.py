@@ -12,7 +12,13 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, TopicPartition, aio
-from kafkalite.errors import ConfigError, OffsetConflictError, TransactionStateError
+from kafkalite.errors import (
+    ConfigError,
+    OffsetConflictError,
+    TopicSettingsError,
+    TransactionStateError,
+    UnsupportedError,
+)
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
 
 everywhere = only("file", *SERVERS, *CLUSTERS)
@@ -146,10 +152,62 @@ def test_each_lookup_makes_its_key_a_precondition(store: Store) -> None:
                 table.append(1, key="a")
 
 
+@everywhere
+def test_a_read_by_key_that_the_commit_cannot_check_is_refused(store: Store, request: pytest.FixtureRequest) -> None:
+    events = store.topic("events", key=str, value=int)
+    events.append(1, key="a")
+    reads: list[Callable[[], list[Any]]] = [
+        lambda: values(events.read(key="a")),
+        lambda: values(events.read(0, key="a", start=0)),
+        lambda: [value for batch in events.batches(key="a") for value in batch.values],
+        lambda: values(events.tail(1, key="a")),
+    ]
+    is_apache_kafka = request.node.callspec.params["target"] in CLUSTERS
+    error_type = UnsupportedError if is_apache_kafka else TopicSettingsError
+
+    with store.transaction() as tx:
+        tx.send(events, 2, key="a")
+        for read in reads:
+            with pytest.raises(error_type, match=r"key_index=True.*store\.autocommit\(\)"):
+                read()
+            with store.autocommit():
+                assert read() == [1]
+
+    assert values(events.read(key="a")) == [1, 2]
+
+
+@everywhere
+def test_scans_and_followers_need_no_key_index(store: Store) -> None:
+    events = store.topic("events", key=str, value=int)
+    events.append(1, key="a")
+
+    with store.transaction() as tx:
+        tx.send(events, 2, key="a")
+
+        assert values(events.read()) == [1]
+        assert values(events.tail()) == [1]
+        assert values(events.read(key="a", until=1)) == [1]
+        assert next(events.read(key="a", until=None)).value == 1
+
+
 @on_kafkalite
-@pytest.mark.parametrize("key_index", [True, False])
-def test_a_history_is_the_same_before_and_after_the_commit(store: Store, key_index: bool) -> None:
-    events = store.topic("events", partitions=2, key=str, value=int | None, key_index=key_index)
+def test_a_read_by_key_uses_an_index_that_another_connection_has_built(
+    store: Store, target: str, connect: Callable[..., Store]
+) -> None:
+    events = store.topic("events", key=str, value=int)
+    events.append(1, key="a")
+    with connect(target) as other_store:
+        other_store.topic("events", key=str, value=int).alter(key_index=True)
+
+    with pytest.raises(OffsetConflictError), store.transaction():  # noqa: PT012
+        assert values(events.read(key="a")) == [1]
+        with store.autocommit():
+            events.append(2, key="a")
+
+
+@on_kafkalite
+def test_a_history_is_the_same_before_and_after_the_commit(store: Store) -> None:
+    events = store.topic("events", partitions=2, key=str, value=int | None, key_index=True)
     events.append(1, key="a", timestamp_ms=1)
     partition = events.append(2, key="a").partition
 

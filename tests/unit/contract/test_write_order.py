@@ -84,9 +84,8 @@ def test_a_transaction_reads_earlier_sends_instead_of_conflicting_with_them(stor
 
 
 @on_kafkalite
-@pytest.mark.parametrize("key_index", [True, False])
-def test_a_history_in_a_transaction_has_no_gap(store: Store, target: str, key_index: bool) -> None:
-    events = store.topic("events", key_index=key_index)
+def test_a_history_in_a_transaction_has_no_gap(store: Store, target: str) -> None:
+    events = store.topic("events", key_index=True)
 
     with kafkalite.connect(target) as other, other.producer(linger_ms=HOUR_MS) as producer:
         producer.send("events", b"1", key=b"a")
