@@ -254,6 +254,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     async def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
+        That confirms the whole list, even if an exception or `break` has ended your loop over it: the remaining records
+        are skipped, with a logged warning. Catch exceptions inside the loop, or use `records`.
+
         If the task is canceled, no record is skipped: the next call returns any that were fetched.
 
         Args:

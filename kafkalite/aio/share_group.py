@@ -210,6 +210,10 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     async def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll`, and return more.
 
+        That accepts all records that you have not released or rejected, even if an exception or `break` has ended your
+        loop over them: the remaining ones are skipped, with a logged warning. Catch exceptions inside the loop, or use
+        `records`.
+
         All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
         delivered before is returned alone.
 

@@ -39,7 +39,7 @@ import threading
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, repeat
 from operator import itemgetter
 from types import TracebackType
@@ -48,7 +48,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar, Unpack, overload
 from kafkalite.api import enclosing
 from kafkalite.api.batches import RecordBatch, decode_batch, runs, unshare_columns
 from kafkalite.api.enclosing import may_be_enclosed
-from kafkalite.api.groups.batch_loops import BatchLoops, PolledRecords
+from kafkalite.api.groups.batch_loops import BatchLoops, PolledRecords, UnreachedWarning
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
@@ -479,6 +479,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
+        That confirms the whole list, even if an exception or `break` has ended your loop over it: the remaining records
+        are skipped, with a logged warning. Catch exceptions inside the loop, or use `records`.
+
         Args:
             timeout: Seconds to wait for the first record. `None` waits forever.
             max_records: The maximum number of records to return. `None` uses `max_poll_records`.
@@ -779,6 +782,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             # Taking records was interrupted before any was delivered. Return the reader to the position.
             member.confirm_up_to(partition, member.positions[partition], is_consumed=False)
         if member is not None and in_flight is not None and in_flight.partition in member.positions:
+            if confirms and self._batch_loops is not None:
+                self._warn_of_unreached_records()
             position = in_flight.position(confirms=confirms)
             # Unless all records that were taken are consumed, the member reads again from `position`.
             member.confirm_up_to(in_flight.partition, position, is_consumed=position > in_flight.offsets[-1])
@@ -873,6 +878,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 in_flight.commit_up_to(offset)
             else:
                 self._warn_of_commits_within_a_batch()
+                self._warn_of_unreached_records()
                 member.commit(delivered_offsets, {}, is_explicit=False)
                 if in_flight is not None:
                     in_flight.commit()
@@ -901,6 +907,22 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
                 "crash would lose the records that are not processed yet. Commit once after the last record of each "
                 "batch, or iterate with `for record in group`, where a commit covers only the records so far"
             )
+
+    def _warn_of_unreached_records(self) -> None:
+        """Warn if the in-flight batch, which is about to be confirmed, has records that its loops never reached."""
+        loops = self._batch_loops
+        if loops is None or self._in_flight is None or self._is_worker:
+            return
+        if loops and not self.settings["enable_auto_commit"]:
+            # An unfinished loop may still continue, and no commit passes it until then.
+            return
+
+        if unreached_count := loops.take_unreached_count():
+            self._unreached_warning.issue(unreached_count)
+
+    @cached_property
+    def _unreached_warning(self) -> UnreachedWarning:
+        return UnreachedWarning(self.group_id)
 
     def _refuse_transaction(self, call: str) -> None:
         if self._transaction_member is not None:
@@ -1161,6 +1183,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
             offsets = self._uncommitted_offsets(member)
             if not offsets:
                 return None
+            self._warn_of_unreached_records()
             self._sends.flush()
 
             # After a seek backward, the transaction may end exactly at the committed offset. It would then leave no

@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api import enclosing
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
-from kafkalite.api.groups.batch_loops import PolledRecords
+from kafkalite.api.groups.batch_loops import BatchLoops, PolledRecords, UnreachedWarning
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.failed_jobs import default_topic_of_loop
 from kafkalite.api.groups.subscription import check_dead_letter
@@ -88,6 +88,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         self.group_id = config.group_id
 
         self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
+        self._polled_records: PolledRecords[ShareRecord[K, V]] | None = None
+        """The list that the last `poll` returned, unless it was empty."""
+        self._unreached_warning = UnreachedWarning(config.group_id)
         self._closer = Closer(config.group_id, threading.current_thread)
         self._leave_lock = threading.RLock()
         self._busy = threading.Lock()
@@ -254,6 +257,10 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
     def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll`, and return more.
 
+        That accepts all records that you have not released or rejected, even if an exception or `break` has ended your
+        loop over them: the remaining ones are skipped, with a logged warning. Catch exceptions inside the loop, or use
+        `records`.
+
         All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
         delivered before is returned alone.
 
@@ -280,11 +287,12 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         enclosing.refuse_delivery(self._backend, self.group_id)
 
         with self._closer, self._exclusive():
+            self._warn_of_unreached_records()
             acquisitions.confirm(is_poll=True)
             # Records that an iterator has left in flight become ready again, so this poll returns them first.
             acquisitions.switch_to(Unacknowledged(is_poll=True))
 
-            records: list[ShareRecord[K, V]] = PolledRecords()
+            records: PolledRecords[ShareRecord[K, V]] = PolledRecords()
             while not acquisitions.is_stopped and len(records) < max_records:
                 acquired = acquisitions.take()
                 if acquired is None:
@@ -305,10 +313,31 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             # A `stop` stays in effect until a poll has reported it with an empty list.
             if not records:
                 acquisitions.is_stopped = False
+                return records
+
+            records._loops = BatchLoops()
+            self._polled_records = records
             return records
 
         # `_closer` has suppressed an error, because another thread has closed the group.
         return []
+
+    def _warn_of_unreached_records(self) -> None:
+        """Warn if a poll is about to accept records that the loops over the previous one never reached."""
+        polled_records, self._polled_records = self._polled_records, None
+        if polled_records is None or polled_records._loops is None:
+            return
+        unreached_count = polled_records._loops.take_unreached_count()
+        in_flight = self._acquisitions.in_flight
+        if not unreached_count or not in_flight.is_poll:
+            return
+
+        # The program may have put other objects in the list.
+        records = [item for item in polled_records[-unreached_count:] if isinstance(item, ShareRecord)]
+        unreached = {(record.topic, record.partition, record.offset) for record in records}
+        # Records that the program has acknowledged by itself are no longer in flight.
+        if unacknowledged := unreached.intersection(in_flight.records):
+            self._unreached_warning.issue(len(unacknowledged))
 
     @lifecycle.resumable
     def _next(self, iteration: "IterationState", timeout: float | None) -> ShareRecord[K, V] | None:

@@ -6,18 +6,27 @@ may not be processed yet: `itertools.groupby`, for example, reads one record ahe
 
 No Python code runs for each record. A loop's progress is read from its *cursor*, a built-in iterator that advances with
 it and knows how many items it has left.
+
+The cursor of the loop that got furthest is kept after that loop has ended. If it has records left when the batch is
+confirmed, they are *unreached*, as after an exception that was caught outside the loop. That only causes a warning: the
+loop may have been a peek, and the program may have processed the records in another way.
 """
 
 import weakref
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from operator import length_hint
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from kafkalite.model import Record
 from kafkalite.runtime.habits import AnswersHabits
+from kafkalite.runtime.log import warn_visibly
+from kafkalite.system.clock import Deadline
 
 T = TypeVar("T")
+
+WARNING_INTERVAL_SECONDS: Final = 60.0
+_EXHAUSTED: Final[Iterator[Any]] = iter(())
 
 
 class _Loop(list[Iterator[Any]]):
@@ -48,6 +57,8 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
     """The unfinished loops over one batch."""
 
     _successor: "BatchLoops | None" = None
+    _cursors: tuple[Iterator[Any], ...] = ()
+    """The cursors of the loops that have got furthest, or still may."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Leave the loops out of a pickled batch."""
@@ -59,6 +70,13 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
         loop = _Loop((records,))
         loop.batch = batch
         loop.cursor = cursor
+
+        if self._successor is None:
+            if self._cursors:
+                # A batch may have any number of loops, so forget those that can no longer get furthest.
+                furthest = min(self._cursors, key=length_hint)
+                self._cursors = (furthest, *(other.cursor for other in self._loops()))
+            self._cursors += (cursor,)
 
         # Only the chain refers to `loop`, and it releases its input both when it is exhausted and when it is dropped.
         loops = self if self._successor is None else self._successor
@@ -74,6 +92,7 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
     def move_to(self, successor: "BatchLoops") -> None:
         """Let another list have the unfinished loops over this batch, and all that begin later."""
         self._successor = successor
+        self._cursors = ()  # The cursor of a list refers to the list, which refers to this object.
         if self:
             successor.extend(weakref.ref(loop, successor.remove) for loop in self._loops())
             self.clear()
@@ -81,6 +100,15 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
     def _loops(self) -> list[_Loop]:
         loops = (reference() for reference in self.copy())
         return [loop for loop in loops if loop is not None]
+
+    def take_unreached_count(self) -> int:
+        """Return the number of unreached records, or 0 if no loop has begun. After that, none counts as unreached."""
+        cursors = self._cursors
+        if not cursors:
+            return 0
+
+        self._cursors = (_EXHAUSTED,)
+        return min(map(length_hint, cursors))
 
     def have_records_ahead(self) -> bool:
         """Return whether any loop has not reached its last record."""
@@ -91,11 +119,32 @@ class BatchLoops(list["weakref.ref[_Loop]"]):
         return min([end_offset, *(loop.commit_limit(end_offset) for loop in self._loops())])
 
 
+class UnreachedWarning:
+    """One member's warning about unreached records. It is visible even if the program has not configured logging."""
+
+    def __init__(self, group_id: str) -> None:
+        self._group_id = group_id
+        self._quiet_period: Deadline | None = None
+
+    def issue(self, count: int) -> None:
+        """Warn that the member confirms this many unreached records, unless it has warned recently."""
+        if self._quiet_period is not None and not self._quiet_period.passed():
+            return
+
+        self._quiet_period = Deadline(WARNING_INTERVAL_SECONDS)
+        warn_visibly(
+            f"group {self._group_id!r} confirms a whole batch, but the loop over it never reached {count} of its "
+            "records. Unless the program processes them in another way, they are skipped. Catch exceptions inside the "
+            "loop and do not leave it early, or use `for record in group.records():`, which confirms one record at a "
+            "time. This warning appears at most once a minute"
+        )
+
+
 class PolledRecords(list[T], metaclass=AnswersHabits):
     """The list that a group's `poll` returns."""
 
     _loops: BatchLoops | None = None
-    """None if the list is empty, is a share group's, or was built by other code, such as `dataclasses.asdict`."""
+    """None if the list is empty, or was built by other code, such as `dataclasses.asdict`."""
 
     def __iter__(self) -> Iterator[T]:
         records = list.__iter__(self)

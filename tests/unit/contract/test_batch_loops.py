@@ -2,8 +2,12 @@
 
 import asyncio
 import copy
+import gc
+import logging
 import pickle
+import re
 import threading
+import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import groupby, islice
@@ -12,8 +16,9 @@ from typing import Any
 import pytest
 
 from kafkalite import ConsumerGroup, Store, aio
+from kafkalite.api.groups import batch_loops
 from kafkalite.errors import TransactionStateError
-from tests.unit.contract.kit import CLUSTERS, SERVERS, only
+from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
 Group = ConsumerGroup[Any, int]
 COUNT = 5
@@ -347,3 +352,203 @@ def test_an_iterator_of_a_failed_transaction_does_not_block_the_retry(store: Sto
 
     assert values == list(range(COUNT))
     assert committed(group) == COUNT
+
+
+# Abandoned loops
+
+
+@pytest.fixture
+def warned_counts(caplog: pytest.LogCaptureFixture) -> Callable[[], list[int]]:
+    """A function that returns the number of unreached records in each warning so far."""
+    return lambda: [int(count) for count in re.findall(r"never reached (\d+)", caplog.text)]
+
+
+def fail_at_the_second_record(batch: Iterable[Any]) -> None:
+    with suppress(OSError):
+        for record in batch:
+            if record.value == 1:
+                raise OSError
+
+
+@everywhere
+def test_a_poll_warns_of_an_abandoned_loop(group: Group, warned_counts: Any) -> None:
+    fail_at_the_second_record(group.poll(None))
+
+    records = group.poll(0)
+
+    assert records == []
+    assert warned_counts() == [3]
+
+
+@only("file", *SERVERS)
+def test_the_next_batch_warns_of_an_abandoned_loop(group: Group, warned_counts: Any) -> None:
+    for batch in group.batches(until="end"):
+        fail_at_the_second_record(batch)
+
+    assert warned_counts() == [3]
+
+
+@only("file", *SERVERS)
+def test_a_commit_warns_of_an_abandoned_loop(group: Group, batch: Any, warned_counts: Any) -> None:
+    fail_at_the_second_record(batch)
+
+    group.commit()
+
+    assert committed(group) == COUNT
+    assert warned_counts() == [3]
+
+
+@only("file", *SERVERS)
+def test_a_transaction_warns_of_an_abandoned_loop(store: Store, group: Group, batch: Any, warned_counts: Any) -> None:
+    with store.transaction(group):
+        fail_at_the_second_record(batch)
+
+    assert warned_counts() == [3]
+
+
+@only("file")
+def test_the_warning_is_printed_if_logging_is_not_configured(
+    group: Group, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fail_at_the_second_record(group.poll(None))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(logging.root, "handlers", [])
+        group.poll(0)
+
+    assert "group.records()" in capsys.readouterr().err
+
+
+@only("file")
+def test_a_batch_is_reported_once(group: Group, warned_counts: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batch_loops, "WARNING_INTERVAL_SECONDS", 0.0)
+    fail_at_the_second_record(group.poll(None))
+
+    group.commit()
+    group.poll(0)
+
+    assert warned_counts() == [3]
+
+
+@only("file")
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_warnings_of_abandoned_loops_are_rate_limited(store: Store, kind: str, warned_counts: Any) -> None:
+    topic = store.topic("in", value=int)
+    topic.append_many(range(30))
+
+    with getattr(store, kind)("g", topic) as group:
+        while records := group.poll(0, max_records=3):
+            next(iter(records))
+
+    assert warned_counts() == [2]
+
+
+@only("file")
+def test_the_furthest_loop_counts(group: Group, batch: Any, warned_counts: Any) -> None:
+    for count in (1, 3, 2, 1):
+        list(islice(batch, count))
+
+    group.commit()
+
+    assert warned_counts() == [2]
+
+
+@only("file")
+def test_peeks_around_and_inside_a_full_loop_cause_no_warning(group: Group, batch: Any, warned_counts: Any) -> None:
+    next(iter(batch))
+    for _ in batch:
+        next(iter(batch))
+        next(iter(batch))
+    group.commit()
+    next(iter(batch))
+    group.poll(0)
+
+    assert warned_counts() == []
+
+
+@only("file")
+def test_a_batch_without_a_loop_causes_no_warning(group: Group, warned_counts: Any) -> None:
+    for batch in group.batches(until="end"):
+        sum(batch.values)
+
+    assert warned_counts() == []
+
+
+@only("file")
+def test_records_that_are_delivered_again_cause_no_warning(store: Store, group: Group, warned_counts: Any) -> None:
+    fail_at_the_second_record(next(group.batches()))
+    with store.transaction(group) as tx:
+        fail_at_the_second_record(group.poll(None))
+        tx.abort()
+    fail_at_the_second_record(group.poll(None))
+    group.seek(group.assignment[0], 1)
+    fail_at_the_second_record(group.poll(None))
+    group.close()
+
+    assert warned_counts() == []
+
+
+@only("file")
+@pytest.mark.parametrize(("enable_auto_commit", "expected"), [(True, [4]), (False, [])])
+def test_a_poll_in_an_unfinished_loop_warns_if_it_leads_to_a_commit(
+    store: Store, enable_auto_commit: bool, expected: list[int], warned_counts: Any
+) -> None:
+    topic = store.topic("in", value=int)
+    topic.append_many(range(COUNT))
+
+    with store.consumer_group("g", topic, enable_auto_commit=enable_auto_commit) as group:
+        for _ in group.poll(None):
+            group.poll(0)
+
+    assert warned_counts() == expected
+
+
+@only("file")
+@blocking_only("The event loop keeps its last results.")
+def test_a_peek_does_not_keep_a_confirmed_list_in_memory(group: Group) -> None:
+    records = group.poll(None)
+    next(iter(records))
+    reference = weakref.ref(records)
+
+    gc.disable()
+    try:
+        del records
+        group.poll(0)
+
+        assert reference() is None
+    finally:
+        gc.enable()
+
+
+@only("file", *SERVERS)
+@pytest.mark.parametrize(("released_count", "expected"), [(0, [3]), (1, [2]), (3, [])])
+def test_a_share_group_warns_of_the_unreached_records_that_it_accepts(
+    store: Store, released_count: int, expected: list[int], warned_counts: Any
+) -> None:
+    topic = store.topic("jobs", value=int)
+    topic.append_many(range(COUNT))
+
+    with store.share_group("g", topic) as group:
+        records = group.poll(None)
+        fail_at_the_second_record(records)
+        for record in records[COUNT - released_count :]:
+            group.release(record)
+        group.poll(0)
+
+    assert warned_counts() == expected
+
+
+@only("file", *SERVERS)
+def test_a_share_group_does_not_warn_of_records_that_a_loop_reaches(store: Store, warned_counts: Any) -> None:
+    topic = store.topic("jobs", value=int)
+    topic.append_many(range(COUNT))
+
+    with store.share_group("g", topic) as group:
+        fail_at_the_second_record(group.poll(None))
+        next(group.records())
+        records = group.poll(None)
+        next(iter(records))
+        list(records)
+        group.poll(0)
+
+    assert warned_counts() == []
