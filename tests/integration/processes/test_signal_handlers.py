@@ -14,6 +14,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store
+from kafkalite.api.groups.batch_loops import PolledRecords
 from kafkalite.errors import ClosedError, DeliveryError, InterruptedCallError
 from kafkalite.system import disk, wakeup
 from tests.kit import procs
@@ -272,7 +273,7 @@ def test_a_share_group_refuses_a_commit_and_defers_close(tmp_path: Path, handle:
         store.topic("t").append(b"v")
         handle(lambda: outcomes.extend(map(outcome, (group.commit, group.close))))
         interrupt_in("commit_all")
-        assert outcome(group.poll) in (list, ClosedError)
+        assert outcome(group.poll) in (list, PolledRecords, ClosedError)
         assert outcomes == [InterruptedCallError, type(None)]
         assert outcome(group.poll) is ClosedError
         with store.share_group("g", ["t"]) as other:
