@@ -228,7 +228,10 @@ def test_a_missing_extra_is_named(statement: str, extra: str, clean_python: Path
 
 @pytest.mark.full
 def test_the_release_check_passes_for_the_sdist_and_the_wheel(dist: Path) -> None:
-    assert run(sys.executable, ROOT / ".ci" / "check-dist", *dist.iterdir(), cwd=dist).count(" passed\n") == 4
+    output = run(sys.executable, ROOT / ".ci" / "check-dist", *dist.iterdir(), cwd=dist)
+
+    # Each of the two distributions runs the README's three examples, and the test broker.
+    assert output.count(" passed\n") == 8
 
 
 def workflow_step(name: str) -> str:
