@@ -216,12 +216,6 @@ LIMITS = (
         "the same",
     ),
     Limit(
-        "items per argument of an administrative call over `kafka://`",
-        "kafkalite.network.protocol.apis.admin:MAX_ITEMS",
-        "",
-        "`UnsupportedError`",
-    ),
-    Limit(
         "size of a request other than Produce", "kafkalite.network.server.limits:MAX_REQUEST_BYTES", "bytes", "the same"
     ),
     Limit(
@@ -232,6 +226,12 @@ LIMITS = (
         "kafkalite.network.server.connection:MAX_LOGIN_REQUESTS",
         "",
         "the same",
+    ),
+    Limit(
+        "items per argument of an administrative call over `kafka://`",
+        "kafkalite.network.protocol.apis.admin:MAX_ITEMS",
+        "",
+        "`UnsupportedError`",
     ),
     Limit(
         "large requests and unread responses, across all connections",
