@@ -24,9 +24,10 @@ PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
 CONSTRAINTS = ".ci/constraints.txt"  # relative to ROOT, because uv splits a path at its spaces
 MIN_PYTHON = (3, 11)
 TEST_WORKERS = min((os.cpu_count() or 1) + 1, 8)
-COMMANDS = {  # the extras, and the arguments of `python -m`
-    "demo": ("cli,kafka,sql,wire", ["examples.flights"]),
-    "test": ("test", ["pytest", "-q", "-n", str(TEST_WORKERS), "-m", "quick", "--assert=plain"]),
+COMMANDS = {  # the arguments of `pip install`, and those of `python -m`
+    # Of the extra `wire`, the demo needs only crc32c. Where lz4 has no wheel, building it takes longer than the demo.
+    "demo": (["-e", ".[cli,kafka,sql]", "crc32c"], ["examples.flights"]),
+    "test": (["-e", ".[test]"], ["pytest", "-q", "-n", str(TEST_WORKERS), "-m", "quick", "--assert=plain"]),
 }
 VERSIONED = f"python{sys.version_info.major}.{sys.version_info.minor}"
 COMPILER_ADVICE = {
@@ -71,9 +72,8 @@ def create_environment() -> None:
         sys.exit(f"{VENV} could not be created. Check that the directory is writable, and that the disk has space.")
 
 
-def try_install(extras: str, *, is_pinned: bool) -> bool:
+def try_install(requirements: "list[str]", *, is_pinned: bool) -> bool:
     """Install with uv, which is faster, or else with pip, which knows its mirrors. Return whether that succeeded."""
-    project = ["-e", f".[{extras}]"]
     uv_options = ["--python", VENV.name]
     pip_environment = dict(os.environ)
     if is_pinned:
@@ -83,28 +83,30 @@ def try_install(extras: str, *, is_pinned: bool) -> bool:
         pip_environment.update(PIP_CONSTRAINT=url, PIP_BUILD_CONSTRAINT=url)
 
     has_uv = can_run("import uv") or run_module("pip", "install", "--quiet", "uv", env=pip_environment) == 0
-    if has_uv and run_module("uv", "pip", "install", *uv_options, *project) == 0:
+    if has_uv and run_module("uv", "pip", "install", *uv_options, *requirements) == 0:
         return True
-    return run_module("pip", "install", *project, env=pip_environment) == 0
+    return run_module("pip", "install", *requirements, env=pip_environment) == 0
 
 
-def install(extras: str) -> None:
-    """Install the checkout and its extras, with the pinned versions if possible."""
+def install(command: str) -> None:
+    """Install what a command needs, with the pinned versions if possible."""
+    requirements, _ = COMMANDS[command]
     sources = [ROOT / "pyproject.toml", ROOT / CONSTRAINTS, *sorted(ROOT.glob("kafkalite/accelerator/*.[ch]"))]
-    digest = hashlib.sha256(b"".join([os.fsencode(ROOT), *map(Path.read_bytes, sources)])).hexdigest()
-    stamp = VENV / f"installed-{extras}"
+    inputs = [os.fsencode(ROOT), *map(str.encode, requirements), *map(Path.read_bytes, sources)]
+    digest = hashlib.sha256(b"".join(inputs)).hexdigest()
+    stamp = VENV / f"installed-{command}"
     if stamp.exists() and stamp.read_text() == digest:  # so a second run needs no network
         return
 
     if not can_run("import pip"):  # as in an environment from `uv venv`
         run_module("ensurepip")
-    is_installed = try_install(extras, is_pinned=True)
+    is_installed = try_install(requirements, is_pinned=True)
     if not is_installed:
         print(
             f"\nThe pinned versions in {CONSTRAINTS} could not be installed on this machine: see the error above.\n"
             "Continuing without the pins, so some versions may be untested. To try the pins again, delete .venv."
         )
-        is_installed = try_install(extras, is_pinned=False)
+        is_installed = try_install(requirements, is_pinned=False)
     if not is_installed:
         sys.exit(
             "The installation failed. If a download failed, check the network and proxy settings. "
@@ -126,11 +128,11 @@ def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets a
         return 0 if arguments in (["-h"], ["--help"]) else 2
     if sys.version_info < MIN_PYTHON:
         sys.exit(f"kafkalite needs Python 3.11 or newer, not {VERSIONED}. Try `python3.12 dev.py {arguments[0]}`.")
-    extras, module = COMMANDS[arguments[0]]
+    _, module = COMMANDS[arguments[0]]
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise each process compiles all modules again
     try:
         create_environment()
-        install(extras)
+        install(arguments[0])
     except KeyboardInterrupt:
         return 130
     signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C also reaches the command, which needs time to clean up
