@@ -192,15 +192,25 @@ class SharePartitionReader:
             return ReadResult(batches, gaps, size, unread_from=next_offset, error=error)
 
         if next_offset <= last:
-            if self._batch is None:
-                # The reader has stopped before the end of the acquired offsets, as it does at an open transaction.
-                return ReadResult(batches, gaps, size, unread_from=next_offset, is_undecided=True)
-            gaps.append((next_offset, last))
+            gap_end = self._end_of_gap(last + 1)
+            if next_offset < gap_end:
+                gaps.append((next_offset, gap_end - 1))
+            if gap_end <= last:
+                return ReadResult(batches, gaps, size, unread_from=max(next_offset, gap_end), is_undecided=True)
 
         if self._batch is not None and self._batch.envelope.last_offset <= last:
             # The batch was acquired to its end. Free it, because there may be thousands of readers.
             self.clear()
         return ReadResult(batches, gaps, size)
+
+    def _end_of_gap(self, end: int) -> int:
+        """Return the offset, at most `end`, up to which the last read has shown that no further record follows."""
+        if self._batch is not None:
+            return end
+
+        # The reader has stopped at an open transaction or at the end of the log, after any markers and aborted batches.
+        assert self._reader is not None
+        return min(end, self._reader.offset)
 
     def gap_at(self, offset: int) -> range:
         """Return the offsets from this one on that have no record, as far as the cached batch shows."""

@@ -334,7 +334,11 @@ def test_a_burst_includes_a_record_whose_flush_is_pending(store: kafkalite.Store
 
 @pytest.mark.full
 @only("served", "replicated")
-def test_a_burst_ends_at_the_marker_of_a_transaction(store: kafkalite.Store, target: str) -> None:
+@both_kinds
+@pytest.mark.parametrize("has_later_records", [False, True])
+def test_a_burst_ends_at_the_marker_of_a_transaction(
+    store: kafkalite.Store, target: str, is_queue: bool, has_later_records: bool
+) -> None:
     from confluent_kafka import Producer
 
     jobs = fill(store, [])
@@ -345,7 +349,11 @@ def test_a_burst_ends_at_the_marker_of_a_transaction(store: kafkalite.Store, tar
     producer.commit_transaction()
     until(lambda: jobs.end_offsets() == {0: 2})  # the record and the marker
 
-    run(store, handlers.blocking, is_queue=False, dead_letter=None, watch=lambda _: jobs.append(b"new"))
+    def watch(_: PoolStatus) -> None:
+        if has_later_records:
+            jobs.append(b"new")
+
+    run(store, handlers.blocking, is_queue=is_queue, dead_letter=None, watch=watch)
 
     assert values("handled")[0] == "a"
 

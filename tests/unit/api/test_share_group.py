@@ -491,6 +491,71 @@ def test_an_open_transaction_of_a_kafka_client_is_waited_for(store: Store) -> No
         assert [record.value for record in group.poll(timeout=60)] == [b"open"]
 
 
+def end_with_a_commit_marker(store: Store) -> None:
+    store.topic("t")
+    client = Wire(engine_of(store), native.encode, 5)
+    client.send(b"job")
+    client.end(control.COMMIT)
+
+
+def end_with_an_aborted_transaction(store: Store) -> None:
+    store.topic("t").append(b"job")
+    client = Wire(engine_of(store), native.encode, 5)
+    client.send(*[b"aborted"] * 1000)
+    client.end(control.ABORT)
+
+
+def end_with_a_deleted_key(store: Store) -> None:
+    topic = store.topic("t", key_index=True)
+    topic.append(b"job", key=b"kept")
+    topic.append(b"deleted", key=b"deleted")
+    topic.delete_key(b"deleted")
+
+
+def end_with_a_compacted_tombstone(store: Store) -> None:
+    topic = store.topic("t", cleanup_policy="compact", delete_retention_ms=0)
+    topic.append(b"job", key=b"kept")
+    topic.append(None, key=b"deleted")
+    store.compact()
+    store.compact()  # The first compaction starts the tombstone's retention.
+
+
+@pytest.mark.parametrize(
+    "fill",
+    [end_with_a_commit_marker, end_with_an_aborted_transaction, end_with_a_deleted_key, end_with_a_compacted_tombstone],
+)
+def test_the_last_offsets_of_a_partition_are_finished_although_they_have_no_record(
+    store: Store, fill: Callable[[Store], None]
+) -> None:
+    fill(store)
+    topic = store.topic("t")
+
+    with store.share_group("g", [topic]) as group:
+        values = [record.value for record in group.records("end")]
+        [state] = group.describe()
+
+    assert values == [b"job"]
+    assert state["start offset"] == topic.end_offsets()[0]
+
+
+def test_the_offsets_without_a_record_are_finished_only_up_to_an_open_transaction(store: Store) -> None:
+    topic = store.topic("t")
+    client = Wire(engine_of(store), native.encode, 5)
+    client.send(b"aborted")
+    client.end(control.ABORT)
+    client.send(b"open")
+
+    with store.share_group("g", [topic]) as group:
+        before_commit = list(group.records("end"))
+        [state] = group.describe()
+        client.end(control.COMMIT)
+        after_commit = group.poll(timeout=60)
+
+    assert before_commit == []
+    assert state["start offset"] == topic.end_offsets()[0] - 2
+    assert [record.value for record in after_commit] == [b"open"]
+
+
 def test_end_follows_held_records_before_an_open_transaction(store: Store) -> None:
     topic = store.topic("t")
     topic.append(b"held")
