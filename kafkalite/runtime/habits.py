@@ -117,7 +117,7 @@ A class keeps a name that it defines itself. So the advice for `run` and `to_arr
 
 COLLECTION_ADVICE: Final = {
     "Store": "use store.topics() for the names of its topics, and store.topic(name) for a topic",
-    "Topic": "iterate over topic.read(), or use topic.get(key) for the latest record of a key",
+    "Topic": "iterate over topic.read() (in asyncio, with `async for`), or use topic.get(key) for a key's last record",
 }
 """What to use instead of `for`, `in` and `[]`, by the name of the class."""
 

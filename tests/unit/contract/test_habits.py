@@ -331,7 +331,7 @@ def test_async_for_over_a_topic_or_a_store_names_the_method() -> None:
 
     async def main() -> None:
         async with aio.connect(":memory:") as store:
-            with pytest.raises(TypeError, match=r"topic\.read\(\)"):
+            with pytest.raises(TypeError, match=r"topic\.read\(\).*async for"):
                 await iterate(await store.topic("orders"))
             with pytest.raises(TypeError, match=r"store\.topics\(\)"):
                 await iterate(store)
