@@ -1,5 +1,6 @@
 """Long calls move to the new leader while the former one is stopped, and keeps its connections open."""
 
+import contextlib
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -72,7 +73,8 @@ def test_long_calls_continue_on_the_new_leader(tmp_path: Path) -> None:
             store.topic("t", key_index=True).append(b"a", key=b"k")
         stopped = threading.Barrier(len(CALLS) + 1, partial(hosts.signal, leader, signal.SIGSTOP), PATIENCE)
         runs = {name: threads.submit(run, call) for name, call in CALLS.items()}
-        stopped.wait()
+        with contextlib.suppress(threading.BrokenBarrierError):  # the assertion names the call that failed early
+            stopped.wait()
         late = wait(runs.values(), PATIENCE).not_done
         hosts.kill(leader)
     assert {name: "late" if future in late else future.exception() for name, future in runs.items()} == dict.fromkeys(
