@@ -136,7 +136,6 @@ class _SendTarget:
         "encoder",
         "has_formats",
         "key_is_plain",
-        "max_bytes",
         "open",
         "partition_count",
         "partitions",
@@ -153,7 +152,6 @@ class _SendTarget:
         self.partitions = encoder.key_partitions()
         """Maps a serialized key to its partition."""
         self.partition_count = self.partitions.partition_count
-        self.max_bytes: int = encoder.state.max_record_bytes
 
         self.serialize_key = encoder.serialize_key
         self.serialize_value = encoder.serialize_value
@@ -369,7 +367,7 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
 
         # Only unusual records need the full check. Apache Kafka's client cannot send a timestamp of 0.
         header_pairs = header_tuple(headers) if headers else None
-        if header_pairs or size > target.max_bytes or not timestamp_ms:
+        if header_pairs or size > target.builder.topic.max_record_bytes or not timestamp_ms:
             size = self._checked_size(target, record_size(key, value, header_pairs), timestamp_ms, header_pairs)
 
         if partition is not None:
@@ -532,7 +530,6 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         # no expected offset.
         self._writer.validate((timestamp_ms,), (headers or (),), False)
         target.encoder.check_size(size, self._max_block)
-        target.max_bytes = target.builder.topic.max_record_bytes  # `check_size` may have refreshed the topic's limit.
         return size + RECORD_OVERHEAD
 
     @lifecycle.call

@@ -211,6 +211,8 @@ class Topic(Generic[K, V], metaclass=AnswersHabits, built_from=TopicState):
         read new partitions from the beginning. Enabling `key_index` scans the topic once, without blocking appends. In
         a replicated store, appends to all topics pause while the followers build their index.
 
+        A writer in another process may apply the earlier `max_message_bytes` until its next commit.
+
         Args:
             partitions: The new total number of partitions, or `None` to leave it unchanged.
             config: Settings by their dotted Kafka names, as an alternative to `**settings`.

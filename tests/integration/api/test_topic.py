@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite import Store
+from kafkalite import Producer, Store, Topic
 from kafkalite.errors import InvalidRecordError, RecordTooLargeError, UnknownTopicError
 from tests.kit import procs
 
@@ -95,3 +95,49 @@ def test_first_record_of_a_key_uses_the_partition_count_of_another_process(
         else:
             topic.append(value, key=b"alice")
     assert [record.value for record in topic.read(topic._encoder.partition_of(b"alice"))] == [b"1", b"2"]
+
+
+LOWER_LIMIT = """
+import sys, kafkalite
+with kafkalite.connect(sys.argv[1]) as store:
+    store.topic("t").alter(max_message_bytes=300)
+"""
+
+
+def send_in_transaction(producer: Producer, topic: Topic[bytes, Any], value: bytes) -> None:
+    with producer.transaction() as transaction:
+        transaction.send(topic, value)
+
+
+@pytest.mark.parametrize("altered_by", ["this process", "another process"])
+@pytest.mark.parametrize(
+    "send",
+    [
+        pytest.param(lambda _, topic, value: topic.append(value), id="append"),
+        pytest.param(lambda _, topic, value: topic.append_many([value]), id="append_many"),
+        pytest.param(lambda producer, topic, value: producer.send(topic, value).result(), id="send"),
+        pytest.param(lambda producer, topic, value: producer.send_many(topic, [value]).result(), id="send_many"),
+        pytest.param(send_in_transaction, id="transaction"),
+    ],
+)
+def test_a_lowered_limit_applies_to_a_writer_that_has_used_the_topic(
+    open_store: OpenStore, tmp_path: Path, send: Callable[[Any, Any, bytes], object], altered_by: str
+) -> None:
+    store = open_store(tmp_path / "s.klite")
+    topic = store.topic("t")
+
+    with store.producer() as producer:
+        send(producer, topic, bytes(400))
+
+        if altered_by == "this process":
+            topic.alter(max_message_bytes=300)
+        else:
+            with procs.python(LOWER_LIMIT, store.path) as child:
+                child.succeed()
+            # A writer learns of another process's change when it next writes.
+            send(producer, topic, b"")
+
+        with pytest.raises(RecordTooLargeError, match="max_message_bytes=300"):
+            send(producer, topic, bytes(301))
+
+    assert [record.value for record in topic.read() if record.value] == [bytes(400)]
