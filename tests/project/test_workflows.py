@@ -1,14 +1,20 @@
-"""The GitHub workflows run fixed versions of their actions, and publish only the distributions that they tested."""
+"""The GitHub workflows run fixed versions of their actions, and publish only the distributions that they tested.
+
+The scripts that they run name tests that exist.
+"""
 
 import re
+import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from tests.kit.table import for_each
 
-WORKFLOWS = Path(__file__).parents[2] / ".github" / "workflows"
+ROOT = Path(__file__).parents[2]
+WORKFLOWS = ROOT / ".github" / "workflows"
 
 
 def inputs_of(job: dict[str, Any], action: str) -> list[dict[str, Any]]:
@@ -46,3 +52,14 @@ def test_pull_requests_run_the_project_tier() -> None:
 
     assert "pull_request" in triggers
     assert any(re.search(r"pytest .* tests/project$", command) for command in commands)
+
+
+@pytest.mark.needs("bash")
+@for_each(["full", "run"])
+def test_a_script_names_only_tests_that_exist(name: str) -> None:
+    """Otherwise, a renamed file is noticed only when the part of the full run that names it is reached."""
+    patterns = re.findall(r"(?<![\w-])tests/[\w/{},.]+", (ROOT / ".ci" / name).read_text())
+    expansion = subprocess.run(["bash", "-c", f"echo {' '.join(patterns)}"], capture_output=True, text=True, check=True)
+    paths = expansion.stdout.split()
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
