@@ -1,6 +1,7 @@
 """`kafkalite serve`: run a Kafka protocol server and a schema registry until SIGTERM or Ctrl-C."""
 
 import contextlib
+import threading
 from collections.abc import Mapping
 from functools import partial
 from time import monotonic, sleep
@@ -35,6 +36,7 @@ from kafkalite.cli.service import (
 from kafkalite.config import resolved
 from kafkalite.network.server.configs import find_setting
 from kafkalite.network.server.http.server_watch import ServerWatch
+from kafkalite.network.server.monitoring import BrokerState
 from kafkalite.network.server.server import tls_of
 from kafkalite.system import disk, signals
 
@@ -141,10 +143,12 @@ def serve(
     disk.raise_open_file_limit()
     server = None
     watch = ServerWatch()
+    has_started = threading.Event()
+    state = partial(_state_of, watch, has_started)
     tls = tls_of(tls_cert, tls_key)
     ready: dict[str, str | None] = dict.fromkeys(("bootstrap", "path", "registry"))
 
-    with monitoring(host, http_port, tls, watch.state, settings) as metrics_url, contextlib.ExitStack() as stack:
+    with monitoring(host, http_port, tls, state, settings) as metrics_url, contextlib.ExitStack() as stack:
         access = SecurityOptions(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
         if not is_url(store):
             store_settings, server_settings = _split_settings(store, settings)
@@ -174,6 +178,8 @@ def serve(
             stack.enter_context(runner_class(queried))
 
         try:
+            # Readiness begins inside this block, so that stopping a process that is ready always ends with status 0.
+            has_started.set()
             _announce(store, server, ready | {"metrics": metrics_url})
             _watch(server)
         except KeyboardInterrupt:
@@ -181,6 +187,14 @@ def serve(
 
     if backup is not None and not uploader.close():
         raise last_upload_failed(store)
+
+
+def _state_of(watch: ServerWatch, has_started: threading.Event) -> BrokerState:
+    """Return the broker's state. It is not ready until the backup, the registry and the queries have started too."""
+    state = watch.state()
+    if has_started.is_set():
+        return state
+    return state._replace(not_ready_reason="the server is starting")
 
 
 def _split_settings(store: str, settings: Mapping[str, str]) -> tuple[dict[str, str], Any]:

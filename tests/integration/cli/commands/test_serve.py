@@ -17,6 +17,7 @@ import trustme
 import kafkalite
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest, MetadataRequestTopic
 from tests.kit.manual_clock import until
+from tests.kit.probes import get
 from tests.kit.procs import Child
 from tests.kit.wire_client import WireClient
 
@@ -123,3 +124,36 @@ def test_the_http_port_uses_the_certificate_of_the_server(path: Path) -> None:
         for page, text in (("readyz", b"ok"), ("metrics", b"kafkalite_ready 1.0")):
             with urllib.request.urlopen(f"{url}/{page}", context=context) as answer:
                 assert text in answer.read()
+
+
+SERVE_WITH_A_LATE_REGISTRY = """
+import sys
+
+from kafkalite.__main__ import main
+from kafkalite.cli.commands import serve
+
+start_registry = serve.start_registry
+
+def start_when_told(*args):
+    print("the broker runs", flush=True)
+    sys.stdin.readline()
+    return start_registry(*args)
+
+serve.start_registry = start_when_told
+main()
+"""
+
+
+def test_it_is_ready_only_when_everything_has_started_and_then_stops_cleanly(path: Path) -> None:
+    arguments = ["serve", str(path), "--port", "0", "--http-port", "0", "--registry-port", "0"]
+    with Child([sys.executable, "-c", SERVE_WITH_A_LATE_REGISTRY, *arguments]) as server:
+        server.wait_for("the broker runs")
+        until(lambda: server.complaints)
+        port = int(server.complaints[0].rpartition(":")[2])
+        assert get(port, "/healthz") == (200, "ok")
+        assert get(port, "/readyz") == (503, "the server is starting")
+
+        server.say("continue")
+        until(lambda: get(port, "/readyz") == (200, "ok"))
+        server.signal(signal.SIGTERM)
+        server.succeed()
