@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final
 
 import kafkalite
 from kafkalite.tasks import Tasks
-from tests.benchmarks.peers import Peer, Redis
+from tests.benchmarks.peers import PATIENCE_S, Peer, Redis
 from tests.kit.procs import AckFile
 
 WORKERS: Final = 2
@@ -88,7 +88,7 @@ class Huey(Queue):
     def __init__(self, directory: Path, *, durable: bool) -> None:
         from huey import SqliteHuey
 
-        self.app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable, results=False)
+        self.app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable, results=False, timeout=PATIENCE_S)
         self.enqueue = self.app.task()(job_in(directory))
         self.close()  # the worker command forks, and a SQLite connection must not cross a fork
 
@@ -168,7 +168,7 @@ class HueyTasks(Huey):
     def __init__(self, directory: Path, *, durable: bool) -> None:
         from huey import SqliteHuey
 
-        self.app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable)
+        self.app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable, timeout=PATIENCE_S)
         self.enqueue = self.app.task()(task_in(directory))
         self.close()
 
@@ -186,7 +186,7 @@ class DjangoQueue(Queue):
 
     @classmethod
     def all_settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
-        quiet = {"version": 1, "loggers": {"django": {"level": "WARNING"}}}
+        quiet = {"version": 1, "disable_existing_loggers": False, "loggers": {"django": {"level": "WARNING"}}}
         return {"SECRET_KEY": "-", "DIRECTORY": directory, "LOGGING": quiet} | cls.settings(directory, durable=durable)
 
     def __init_subclass__(cls) -> None:
@@ -237,7 +237,8 @@ class DjangoOnHuey(DjangoQueue):
     def settings(cls, directory: Path, *, durable: bool) -> dict[str, Any]:
         from huey import SqliteHuey
 
-        app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable)
+        # A worker deletes a job, and then writes its state. If that write times out on SQLite's lock, the job is lost.
+        app = SqliteHuey(filename=str(directory / "huey.db"), fsync=durable, timeout=PATIENCE_S)
         app.storage.close()  # as in `Huey`
         backend = {"BACKEND": "huey.contrib.djhuey.tasks_backend.HueyBackend"}
         return {"INSTALLED_APPS": ["huey.contrib.djhuey"], "HUEY": app, "TASKS": {"default": backend}}
