@@ -29,7 +29,8 @@ MAX_PAUSES = 40
 COMMANDS = {
     # The first command saves `volume/`, and the second restores it in the directory TARGET.
     "tar": ("tar -cf saved.tar -C volume .", "tar -xf saved.tar -C TARGET"),
-    "rsync": ("rsync -a volume/ saved/", "rsync -a --delete saved/ TARGET/"),
+    # rsync would skip a file of the same size that changed within the second of its copy, and so mix two states.
+    "rsync": ("rsync -a volume/ saved/", "rsync -a --ignore-times --delete saved/ TARGET/"),
     "cp": ("cp -a volume saved", "cp -a saved/. TARGET/"),
 }
 WRITER = """
