@@ -136,9 +136,10 @@ KNOWN: Final = (
     ),
     Known(
         Reason.DELIBERATE,
-        r"^consumer_in_\w+ \| ConsumerGroupHeartbeat v1 [^|]* \| assignment \| \"<default>\" ",
+        r"^(consumer_in_\w+|handover) \| ConsumerGroupHeartbeat v1 [^|]* \| assignment \| \"<default>\" ",
         "Sends an assignment once, and again only in response to a full heartbeat.",
-        "Repeats it until the member lists exactly these partitions, because the response may have been lost.",
+        "Repeats it until the member lists exactly these partitions, and in response to that list, because any "
+        "response may have been lost.",
     ),
     Known(
         Reason.KAFKA_BUG,

@@ -11,9 +11,9 @@ full heartbeat, and then only its list counts, as in Kafka: it would send no fur
 heard of.
 
 librdkafka sends no full heartbeat after a timeout, so any response may have been lost. Unlike Kafka, the server repeats
-an assignment until the client lists exactly that, and accepts the client's old epoch until it has used the new one. A
-client ignores an assignment that equals its last list. So a partition that it has not listed is offered until it has,
-and only then revoked.
+an assignment until it has answered a list of exactly that, and accepts the client's old epoch until it has used the new
+one. A client ignores an assignment that equals its last list. So a partition that it has not listed is offered until it
+has, and only then revoked.
 
 Only the server resolves its clients' patterns, after each change of the catalog: embedded members have neither RE2 nor
 ACLs, and a client must not be assigned a topic that it may not describe. The first heartbeat that finds a new topic
@@ -613,7 +613,11 @@ class ConsumerGroups:
         client.assigned_epoch = member.epoch
         client.assigned = assigned
         topics = _topics(client.subscription) if is_new or has_joined else ()
-        assignment = client.assignment() if is_new or assigned != client.listed else None
+
+        # A list that equals the assignment may be about an earlier one, while the client still has a later one to
+        # apply. It applies nothing until it has a response to its list, so every such response has the assignment.
+        is_confirmed = listed is None and assigned == client.listed
+        assignment = client.assignment() if is_new or not is_confirmed else None
         return HeartbeatOutcome(member.member_id, member.epoch, assignment, topics)
 
     def remove(self, group_id: str, member_id: str, instance_id: str | None, *, is_final: bool = True) -> None:

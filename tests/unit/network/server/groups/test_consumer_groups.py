@@ -201,7 +201,8 @@ def test_a_partition_gained_in_the_same_epoch_is_repeated_until_it_is_confirmed(
     assert lost.epoch == epoch
     assert len(two.partitions) == 1
     assert two.beat().assignment == lost.assignment
-    assert two.has(*two.partitions).assignment is None
+    two.has(*two.partitions)
+    assert two.beat().assignment is None
 
 
 def test_a_client_that_misses_new_epochs_keeps_its_partitions(store: kafkalite.Store, groups: ConsumerGroups) -> None:
@@ -233,6 +234,27 @@ def test_a_partition_that_a_client_never_heard_of_is_offered_before_it_is_revoke
     second.beat()
     assert first.partitions == {0}
     assert second.partitions == {1}
+
+
+def test_a_client_whose_list_crosses_a_lost_revocation_is_told_again(groups: ConsumerGroups) -> None:
+    """Its list looks like a confirmation, but is about an earlier assignment, and it is going to apply the next one."""
+    first, second = (Client(groups, name, server_assignor="range") for name in ("one", "two"))
+    first.beat()
+    assert first.partitions == {0}, "which it begins to apply"
+    first.has()
+    second.beat(member_epoch=-1)
+    first.beat()
+    assert first.partitions == {0, 1}, "which has to wait"
+
+    second = Client(groups, "two", server_assignor="range")
+    first.beat()
+    first.partitions = {0, 1}  # It misses this revocation.
+    first.has(0)
+    first.partitions = {0, 1}  # It misses this response too, and so repeats its request.
+    first.has(0)
+    second.beat()
+    assert second.partitions == {1}
+    assert first.partitions == {0}
 
 
 def test_epochs_and_members_that_are_unknown_are_refused(store: kafkalite.Store, groups: ConsumerGroups) -> None:
