@@ -75,7 +75,8 @@ def test_a_client_joins_commits_and_leaves(client: WireClient, store: kafkalite.
     assert list(assigned.partitions) == [0, 1]
     member_id = joined.member_id
     has = [TopicPartitions(topic_id=topic_id, partitions=[0, 1])]
-    assert beat(client, member_id, 1, version, topic_partitions=has).assignment is None
+    assert beat(client, member_id, 1, version, topic_partitions=has).assignment == joined.assignment
+    assert beat(client, member_id, 1, version).assignment is None
     assert commit(client, member_id, 1, 5) == 0
     assert committed(client, member_id, 1) == 5
     assert commit(client, member_id, 2, 6) == 113
