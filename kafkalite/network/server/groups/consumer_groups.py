@@ -8,7 +8,8 @@ clients keep them, and the next server resumes these members, which have a full 
 A client lists its partitions after each change, and may start reading its last assignment at any time. So it owns a
 partition until it sends a list without it, after a response without it. If it may have missed a response, it sends a
 full heartbeat, and then only its list counts, as in Kafka: it would send no further list for a partition that it never
-heard of.
+heard of. librdkafka leaves out the partitions that it is still applying, so two clients may then read a partition, as
+they may on Kafka. Only the owner can commit.
 
 librdkafka sends no full heartbeat after a timeout, so any response may have been lost. Unlike Kafka, the server repeats
 an assignment until it has answered a list of exactly that, and accepts the client's old epoch until it has used the new
