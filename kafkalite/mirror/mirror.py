@@ -51,6 +51,7 @@ from kafkalite.mirror.progress import (
     rarely,
     read_after_barrier,
     read_progress,
+    void_progress,
     wait_until_visible,
 )
 from kafkalite.runtime.log import Outage
@@ -423,6 +424,10 @@ class MirrorSession:
             for topic in added:
                 for number in range(len(topic.partitions)):
                     self._send_progress(transaction, topic, number)
+
+                # A later run would take the progress of partitions that the source has lost for current.
+                for number in range(len(topic.partitions), topic.stored_partition_count):
+                    transaction.send(self._progress_topic, void_progress(topic.route), key=topic.route.key(number))
 
         self._topics |= {topic.name: topic for topic in added}
         self._known = known

@@ -69,6 +69,8 @@ class MirroredTopic:
         self.has_other_sources = False
         self.unsaved: set[int] = set()
         """The partitions whose progress must be committed even without records: it is new, or has skipped some."""
+        self.stored_partition_count = 0
+        """How many partitions had progress at `resume`. If the copy has started over, the source may have fewer."""
         self._reported_ends: dict[int, int] = {}
         """The offsets up to which earlier runs have reported removed records, if they have copied none."""
 
@@ -121,6 +123,7 @@ class MirroredTopic:
                     "records that it was cloned with"
                 )
         self.verify(known)
+        self.stored_partition_count = len(own)
         self._reported_ends = {
             number: progress.next_offset
             for number, progress in enumerate(own)

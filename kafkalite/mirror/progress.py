@@ -101,6 +101,14 @@ class PartitionProgress:
         )
 
 
+def void_progress(route: Route) -> bytes:
+    """Return the value that cancels a partition's progress: it has the ids of no topic.
+
+    A tombstone counts as malformed instead, because a stray one would make the mirror copy a partition twice.
+    """
+    return PartitionProgress(route.source_id, ["", ""], 0, 0, OffsetTranslator([Stretch(0, 0, 0)])).encode()
+
+
 class StoredProgress(NamedTuple):
     """The latest progress by route and partition, errors by malformed target topic, and where the read ended."""
 

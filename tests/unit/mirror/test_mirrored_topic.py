@@ -109,6 +109,41 @@ def test_a_mirror_does_not_continue_after_a_repartition(
     assert sorted(int(record.value or b"") for record in copy.topic("t").read()) == list(range(20))
 
 
+@pytest.mark.parametrize("grows_again", [False, True], ids=["stays", "grows again"])
+@pytest.mark.parametrize("event", ["repartition", "create again", "restore"])
+def test_an_empty_copy_forgets_the_partitions_that_its_source_has_lost(
+    copy: Store, open_store: OpenStore, tmp_path: Path, event: str, grows_again: bool
+) -> None:
+    path = tmp_path / "source.klite"
+    source = open_store(path, durability="none")
+    topic = source.topic("t", partitions=1)
+    backup = source.backup(tmp_path / "backup.klite").path
+
+    # The mirror copies nothing, but records that the second partition continues at offset 2.
+    topic.alter(partitions=2)
+    topic.append_many([b"removed", b"removed"], partition=1)
+    topic.delete_records({1: 2})
+    assert run(source, copy) == (0, 0)
+
+    if event == "create again":
+        source.delete_topic("t")
+    source.close()
+    if event == "repartition":
+        kafkalite.repartition(path, "t", 1)
+    if event == "restore":
+        shutil.copyfile(backup, path)
+    source = open_store(path)
+    topic = source.topic("t", partitions=1)
+    topic.append(b"first")
+    assert run(source, copy) == (1, 0)
+
+    if grows_again:
+        topic.alter(partitions=2)
+    topic.append_many([b"a", b"b", b"c"], partition=topic.partition_count - 1)
+    assert run(source, copy) == (3, 0)
+    assert sorted(record.value or b"" for record in copy.topic("t").read()) == [b"a", b"b", b"c", b"first"]
+
+
 def test_a_copy_that_was_created_again_with_other_records_is_refused(shop: Store, copy: Store) -> None:
     run(shop, copy)
     copy.delete_topic("t")
