@@ -49,8 +49,8 @@ RESOURCE_TYPES: Final = {
 
 MetadataOf = Callable[[str], Mapping[PartitionKey, str]]
 """Returns the metadata of a group's committed offsets."""
-MAX_ACL_FILTERS: Final = 1000
-"""A kafkalite server refuses a request with more."""
+MAX_ACL_FILTERS: Final = 50
+"""A kafkalite server scans all ACLs for each filter, so a much larger request would time out, and be repeated."""
 
 
 class KafkaAdmin:
