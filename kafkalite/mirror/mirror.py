@@ -425,7 +425,8 @@ class MirrorSession:
                 for number in range(len(topic.partitions)):
                     self._send_progress(transaction, topic, number)
 
-                # A later run would take the progress of partitions that the source has lost for current.
+                # If the copy has started over, the source may have fewer partitions than before. Cancel the progress of
+                # the missing ones, or a later run would resume from it.
                 for number in range(len(topic.partitions), topic.stored_partition_count):
                     transaction.send(self._progress_topic, void_progress(topic.route), key=topic.route.key(number))
 

@@ -102,9 +102,10 @@ class PartitionProgress:
 
 
 def void_progress(route: Route) -> bytes:
-    """Return the value that cancels a partition's progress: it has the ids of no topic.
+    """Return a record value that cancels a partition's progress. Its topic ids are empty, so no topic resumes from it.
 
-    A tombstone counts as malformed instead, because a stray one would make the mirror copy a partition twice.
+    A tombstone cannot serve this purpose: it is refused as malformed, because an accidental one would make the mirror
+    copy a partition twice.
     """
     return PartitionProgress(route.source_id, ["", ""], 0, 0, OffsetTranslator([Stretch(0, 0, 0)])).encode()
 

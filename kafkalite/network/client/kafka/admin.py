@@ -50,7 +50,10 @@ RESOURCE_TYPES: Final = {
 MetadataOf = Callable[[str], Mapping[PartitionKey, str]]
 """Returns the metadata of a group's committed offsets."""
 MAX_ACL_FILTERS: Final = 50
-"""A kafkalite server scans all ACLs for each filter, so a much larger request would time out, and be repeated."""
+"""The maximum number of filters in a DeleteAcls request.
+
+A kafkalite server scans all ACLs once per filter. Small requests therefore keep it from exceeding the client's timeout.
+"""
 
 
 class KafkaAdmin:
