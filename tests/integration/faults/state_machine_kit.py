@@ -318,6 +318,12 @@ class FaceMachine(StoreMachine):
         starts = offsets_of(start, logs, lambda _: 0)
         ends = offsets_of(until, logs, lambda partition: len(logs[partition]))
         expected_rows = {p: logs[p][starts[p] : ends[p]] for p in starts}
+
+        # With two mappings, a partition that is in neither of them is not read.
+        if isinstance(start, Mapping) and isinstance(until, Mapping):
+            for partition in expected_rows.keys() - start.keys() - until.keys():
+                expected_rows[partition] = []
+
         count = sum(map(len, expected_rows.values()))
         actual_rows: dict[int, list[Row]] = {partition: [] for partition in expected_rows}
         for record in islice(topic.read(start=start, until=until), count + (0 if follow else 1)):
