@@ -1,6 +1,7 @@
 """A program that catches Ctrl-C and continues, as a notebook does: no interrupt leaves a lock held."""
 
 import contextlib
+import gc
 import sys
 import threading
 import time
@@ -15,6 +16,7 @@ import kafkalite
 from kafkalite.api.batches import Batches
 from kafkalite.api.store import engine_of
 from kafkalite.errors import DeliveryError
+from kafkalite.system.disk import OpenFile
 
 PACKAGE = str(Path(kafkalite.__file__).parent)
 PATIENCE = 30
@@ -42,14 +44,24 @@ class Interrupt:
         self.error: BaseException | None = None
 
     def __enter__(self) -> Self:
+        self._previous_hook = sys.unraisablehook
+        sys.unraisablehook = self._report_unraisable
+
         self._held = self._moment  # if it raises in a finalizer, Python 3.11 lets go of it and may then call it
         sys.setprofile(self._held)
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
         sys.setprofile(None)
+        sys.unraisablehook = self._previous_hook
+
         self.error = error
         return isinstance(error, KeyboardInterrupt)
+
+    def _report_unraisable(self, details: "sys.UnraisableHookArgs") -> None:
+        """Python drops an interrupt in a finalizer, or in a generator that it closes. Anything else is a failure."""
+        if not isinstance(details.exc_value, KeyboardInterrupt):
+            self._previous_hook(details)
 
     def _moment(self, frame: FrameType, event: str, function: Any) -> None:
         if event == "c_return" and function.__name__ == "__enter__":
@@ -61,8 +73,18 @@ class Interrupt:
                 raise KeyboardInterrupt
 
 
-# Python swallows, with this warning, an interrupt in a generator that is closed because nobody holds it any more.
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+def test_an_interrupt_in_a_finalizer_does_not_fail_the_test(tmp_path: Path) -> None:
+    """Any call can be the one that drops the last reference to a file, or that starts the garbage collector."""
+    with (tmp_path / "segment").open("wb") as file:
+        open_file = OpenFile(file.fileno())
+        gc.collect()  # No other finalizer may come first.
+        with Interrupt(1) as interrupt:
+            del open_file
+
+    assert "disk.py" in interrupt.where
+    assert interrupt.error is None
+
+
 @pytest.mark.parametrize("call", CALLS)
 def test_an_interrupt_at_any_moment_leaves_no_lock_held(
     open_store: Callable[..., kafkalite.Store], call: str, tmp_path: Path
@@ -87,7 +109,6 @@ def test_an_interrupt_at_any_moment_leaves_no_lock_held(
 
 
 # Once broken: interrupted while it sealed a batch, the producer forgot the batch, and `result()` did not return.
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("call", ["send", "send_many", "flush"])
 def test_an_interrupt_at_any_moment_loses_nothing_that_was_sent(
     open_store: Callable[..., kafkalite.Store], call: str, tmp_path: Path
@@ -112,7 +133,6 @@ def test_an_interrupt_at_any_moment_loses_nothing_that_was_sent(
     producer.close()
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_after_an_interrupt_at_any_moment_batches_are_still_committed_when_due(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path
 ) -> None:
@@ -132,7 +152,6 @@ def test_after_an_interrupt_at_any_moment_batches_are_still_committed_when_due(
     assert at > 3
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_share_group_continues_after_an_interrupt_at_any_moment(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path
 ) -> None:
@@ -151,7 +170,6 @@ def test_share_group_continues_after_an_interrupt_at_any_moment(
 
 
 # Once broken: the batch that the interrupted call had read was left out.
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("take", [next, Batches.next_records], ids=["batches", "read"])
 def test_reader_continues_after_an_interrupt_at_any_moment(
     open_store: Callable[..., kafkalite.Store], tmp_path: Path, take: Callable[[Any], Any]
