@@ -21,6 +21,7 @@ pytestmark = pytest.mark.needs(*containers.NEEDS)
 
 MAX_CANARY_FAULTS: Final = 200
 """The canary has no budget of time, because it must find the defect. It stops as soon as it has."""
+MAX_CANARY_RUNS: Final = 4
 CONTAINERS: Final[list[dict[str, Any]]] = [
     {"host": "web", "user": 1001},
     {"host": "worker", "user": 1002, "time_offset_s": 86_400},
@@ -160,5 +161,17 @@ def test_nothing_is_lost_repeated_or_stale(store_path: Path, seed: int) -> None:
 
 
 def test_canary_it_fails_if_writers_ignore_the_snapshots_of_other_containers(store_path: Path, seed: int) -> None:
-    with pytest.raises(AssertionError, match=DAMAGED_SNAPSHOT):
-        run(store_path, seed, range(MAX_CANARY_FAULTS), has_step_2=False)
+    # A reader whose pages are overwritten can fail in any way, for example on a missing row, before the check of the
+    # snapshots notices. Such a failure does not show its cause. So every run must fail, until one names the damage.
+    other_failures = []
+    for number in range(MAX_CANARY_RUNS):
+        volume = store_path.parent / f"run-{number}"
+        volume.mkdir()
+        with pytest.raises(AssertionError) as failure:
+            run(volume / store_path.name, seed + number, range(MAX_CANARY_FAULTS), has_step_2=False)
+
+        if DAMAGED_SNAPSHOT.search(str(failure.value)):
+            return
+        other_failures.append(str(failure.value))
+
+    pytest.fail("\n\n".join(["no run named a damaged snapshot:", *other_failures]))
