@@ -1,6 +1,8 @@
 """Handlers for worker processes. The module is quick to import, and the environment says where to record events.
 
-Each event is a line that is appended to a file: "began VALUE PID", "handled VALUE PID".
+Each event is a line that is appended to a file: "began VALUE PID .", "handled VALUE PID .". As in an `AckFile`, a line
+counts only if it ends with a period. A write that crosses a page boundary is not atomic: a reader can see half of it,
+and SIGKILL can tear it.
 """
 
 import atexit
@@ -22,13 +24,22 @@ def directory() -> Path:
 
 
 def note(what: str, record: Any) -> None:
+    _append_event(what, record.value.decode())
+
+
+def _append_event(what: str, value: object) -> None:
+    # The line break comes first, so that this line is separate from a torn one before it.
+    line = f"\n{what} {value} {os.getpid()} ."
     with (directory() / "events").open("ab", buffering=0) as file:
-        append(file.fileno(), f"{what} {record.value.decode()} {os.getpid()}\n".encode())
+        append(file.fileno(), line.encode())
 
 
 def events() -> list[list[str]]:
     path = directory() / "events"
-    return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
+    if not path.exists():
+        return []
+    lines = path.read_bytes().splitlines()
+    return [line.removesuffix(b" .").decode().split() for line in lines if line.endswith(b" .")]
 
 
 def values(what: str) -> list[str]:
@@ -106,8 +117,7 @@ def wait_for_release(record: Any) -> None:
 
 def reset_at_bad(record: Any) -> None:
     """Of numbers: handle those that can be decoded at all."""
-    with (directory() / "events").open("ab", buffering=0) as file:
-        append(file.fileno(), f"handled {record.value} {os.getpid()}\n".encode())
+    _append_event("handled", record.value)
 
 
 def take_long_at_slow(record: Any) -> None:
