@@ -40,11 +40,12 @@ from kafkalite.mirror.destination import (
     sizes_of,
 )
 from kafkalite.mirror.group_offsets import Committed, GroupOffsetSync
-from kafkalite.mirror.mirrored_topic import MirroredTopic, RawBatch
+from kafkalite.mirror.mirrored_topic import MirroredTopic
 from kafkalite.mirror.omissions import GROUP_OFFSETS, Omissions
 from kafkalite.mirror.progress import (
     OPEN_TRANSACTION_SECONDS,
     TOPIC,
+    RawBatch,
     Route,
     StoredProgress,
     checksum,
@@ -615,9 +616,8 @@ class MirrorCommit:
         progress.next_offset = part.offsets[-1] + 1
         # The progress has the checksums of the last two records.
         for index in range(max(start, end - 2), end):
-            record_checksum = checksum(batch.timestamps_ms[index], batch.keys[index], batch.values[index])
             progress.previous = progress.last
-            progress.last = (batch.offsets[index], record_checksum)
+            progress.last = (batch.offsets[index], checksum(batch, index))
         epoch, timestamp_ms = progress.newest
         progress.newest = max(epoch, batch.leader_epoch), max(timestamp_ms, *batch.timestamps_ms[start:end])
         return end

@@ -27,15 +27,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from kafkalite import OffsetConflictError, RecordBatch, Store
+from kafkalite import OffsetConflictError, Store
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
-from kafkalite.mirror.progress import PartitionProgress, RawTopic, Route, StoredProgress, checksum, rarely
+from kafkalite.mirror.progress import PartitionProgress, RawBatch, RawTopic, Route, StoredProgress, checksum, rarely
 from kafkalite.runtime.log import warn_visibly
-
-RawBatch = RecordBatch[bytes, bytes | None]
 
 MIRRORED_SETTINGS: Final = (
     "retention_ms",
@@ -245,11 +243,10 @@ class MirroredTopic:
         last = self.partitions[partition].last
         assert last is not None
         if batch is not None and batch.offsets[0] == last[0]:
-            is_same = checksum(batch.timestamps_ms[0], batch.keys[0], batch.values[0]) == last[1]
+            is_same = checksum(batch, 0) == last[1]
         else:
             # Compaction or `delete_key` may have removed the record, even if the settings no longer allow that.
-            settings = self.source.settings
-            may_be_removed = "compact" in settings["cleanup_policy"] or settings["key_index"]
+            may_be_removed = _may_remove_keys(self.source.settings)
             is_same = may_be_removed or not self._has_uncopied_before(partition, last[0])
         if not is_same:
             raise self._conflict(partition, RESTORED)
@@ -455,31 +452,50 @@ class MirroredTopic:
     def offset_in_target(self, partition: int, offset: int) -> tuple[int, bool]:
         """Translate a source offset. Also return whether the result is final: an open transaction can delay that.
 
-        If the map does not have the offset, this counts the records after the nearest one that it has. In a compacted
-        topic they cannot be counted, so the reader receives some records again.
+        If the map does not have the offset, this counts the records after the nearest one that it has. If either topic
+        may have removed some of those, the result is a lower bound, and the reader may receive some records again.
         """
         mapped, translated = self.partitions[partition].offsets.find(offset)
         log_start = self.target.beginning_offsets()[partition]
         is_final = offset <= self._reached(partition)
-        if mapped >= offset or translated < log_start or "compact" in self.source.settings["cleanup_policy"]:
-            return max(translated, log_start), is_final
 
-        # Count the source's records from the mapped offset to the requested one.
-        start = max(mapped, self.source.beginning_offsets()[partition])
-        until = max(start, min(offset, self.partitions[partition].next_offset))
-        to_skip = sum(map(len, self.source.batches(partition, start=start, until=until)))
-        if not to_skip:
-            return translated, is_final
-        if translated > self.target.end_offsets()[partition]:
-            return translated, False
+        count, last_checksum = self._count_copied(partition, mapped, offset)
+        # Each of these records took an offset in the target topic, even if it was removed there later.
+        lower_bound = max(translated + count, log_start)
+        if not count or translated < log_start or _may_remove_keys(self.target.settings):
+            return lower_bound, is_final
+        if lower_bound > self.target.end_offsets()[partition]:
+            return lower_bound, False
 
-        # Skip as many records in the target topic.
+        # Markers and aborted records take offsets too, so count as many records in the target topic.
         for batch in self.target.batches(partition, start=translated):
-            if to_skip < len(batch):
-                return batch.offsets[to_skip], is_final
-            to_skip -= len(batch)
-            translated = batch.offsets[-1] + 1
-        return translated, is_final and not to_skip
+            if count > len(batch):
+                count -= len(batch)
+                continue
+            # If the count ends at another record, some were removed under earlier settings, or written by others.
+            if checksum(batch, count - 1) != last_checksum:
+                return lower_bound, is_final
+            return batch.offsets[count - 1] + 1, is_final
+        return lower_bound, False
+
+    def _count_copied(self, partition: int, start: int, end: int) -> tuple[int, int | None]:
+        """Return how many copied records the source still has between two offsets, and the checksum of the last one."""
+        end = min(end, self.partitions[partition].next_offset)
+        if start >= end:
+            return 0, None
+        start = max(start, self.source.beginning_offsets()[partition])
+
+        count = 0
+        last_checksum = None
+        for batch in self.source.batches(partition, start=start, until=max(start, end)):
+            count += len(batch)
+            last_checksum = checksum(batch, -1)
+        return count, last_checksum
+
+
+def _may_remove_keys(settings: Mapping[str, Any]) -> bool:
+    """Return whether compaction or `delete_key` can remove records from the middle of a topic with these settings."""
+    return "compact" in settings["cleanup_policy"] or settings["key_index"]
 
 
 def _log_creation(name: str, partition_count: int, settings: Mapping[str, Any]) -> None:
@@ -497,8 +513,7 @@ def _log_creation(name: str, partition_count: int, settings: Mapping[str, Any]) 
 def _ends_with_uncopied(batch: RawBatch, progress: PartitionProgress) -> bool:
     """Return whether the last record of a batch, which precedes the last copied offset, is known not to be copied."""
     if progress.previous and batch.offsets[-1] >= progress.previous[0]:
-        last_checksum = checksum(batch.timestamps_ms[-1], batch.keys[-1], batch.values[-1])
-        return (batch.offsets[-1], last_checksum) != progress.previous
+        return (batch.offsets[-1], checksum(batch, -1)) != progress.previous
 
     # There is no checksum of this record. It was not copied if it is newer than all records that were.
     epoch, timestamp_ms = progress.newest

@@ -24,7 +24,7 @@ from time import monotonic
 from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
 
-from kafkalite import KafkaTimeoutError, Producer, Store, Topic
+from kafkalite import KafkaTimeoutError, Producer, RecordBatch, Store, Topic
 from kafkalite.errors import CorruptRecordError
 from kafkalite.mirror.destination import is_cluster
 from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
@@ -38,6 +38,7 @@ VISIBILITY_POLL_SECONDS: Final = 0.2
 
 rarely: Final = RepeatedLog("kafkalite.mirror")
 RawTopic = Topic[bytes, bytes | None]
+RawBatch = RecordBatch[bytes, bytes | None]
 
 
 class Route(NamedTuple):
@@ -192,6 +193,7 @@ def read_progress(
     return known
 
 
-def checksum(timestamp_ms: int, key: bytes | None, value: bytes | None) -> int:
-    """Return a checksum that identifies a record."""
-    return crc32(repr((timestamp_ms, key, value)).encode())
+def checksum(batch: RawBatch, index: int) -> int:
+    """Return a checksum that identifies one record of a batch."""
+    fields = (batch.timestamps_ms[index], batch.keys[index], batch.values[index])
+    return crc32(repr(fields).encode())
