@@ -357,7 +357,8 @@ class MirrorSession:
                 groups_due = now + GROUP_SECONDS
 
             copied_count = self._copy(stop, is_final=until == "end")
-            self._save_progress()
+            # Only groups need the stretches, so those are saved no more often than groups are synchronized.
+            self._save_progress(with_stretches=committed is not None)
             for topic in self._topics.values():
                 topic.finish_creation()
 
@@ -473,9 +474,18 @@ class MirrorSession:
         """Add the progress of a partition to a transaction."""
         transaction.send(self._progress_topic, topic.partitions[partition].encode(), key=topic.route.key(partition))
         topic.unsaved.discard(partition)
+        topic.unsaved_stretches.discard(partition)
 
-    def _save_progress(self) -> None:
-        """Commit the progress that no record has carried, so that the next run does not report the same skips."""
+    def _save_progress(self, *, with_stretches: bool) -> None:
+        """Commit the progress that no record has carried.
+
+        Otherwise the next run would report the same skips. It would also have to count records to translate an offset
+        in the last stretches, and the source may have removed those records by then.
+        """
+        if with_stretches:
+            for topic in self._topics.values():
+                topic.unsaved |= topic.unsaved_stretches
+
         unsaved = [(topic, number) for topic in self._topics.values() for number in sorted(topic.unsaved)]
         if unsaved:
             with self._producer.transaction() as transaction:
@@ -529,6 +539,7 @@ class MirrorSession:
             # If another producer has written between the records, their offsets in the target topic are not mapped.
             if ranges[-1].stop - ranges[0].start == len(offsets):
                 progress.offsets.add(offsets, ranges[0].start)
+                topic.unsaved_stretches.add(number)
 
         count = sum(len(part.offsets) for part in commit.parts.values())
         self._report(count, self._lag())

@@ -67,6 +67,8 @@ class MirroredTopic:
         self.has_other_sources = False
         self.unsaved: set[int] = set()
         """The partitions whose progress must be committed even without records: it is new, or has skipped some."""
+        self.unsaved_stretches: set[int] = set()
+        """The partitions whose stored progress lacks their last stretches, which are known only after the commit."""
         self.stored_partition_count = 0
         """How many partitions had progress at `resume`. If the copy has started over, the source may have fewer."""
         self._reported_ends: dict[int, int] = {}

@@ -104,6 +104,19 @@ def test_a_group_does_not_skip_a_record_that_equals_a_compacted_one(shop: Store,
     assert unprocessed(copy) == [0]
 
 
+@pytest.mark.parametrize("committed", [17, 20])
+def test_a_group_repeats_nothing_after_the_source_has_removed_records(shop: Store, copy: Store, committed: int) -> None:
+    for first in (0, 10):
+        add(shop, range(first, first + 10))
+        run(shop, copy.path)
+        shop.topic("t").delete_records({0: first + 5})
+
+    commit(shop, committed)
+    run(shop, copy.path)
+
+    assert unprocessed(copy) == list(range(committed, 20))
+
+
 @pytest.mark.real_time
 def test_a_group_repeats_nothing_where_the_map_has_dropped_transactions(
     shop: Store, copy: Store, served_copy: str, monkeypatch: pytest.MonkeyPatch
