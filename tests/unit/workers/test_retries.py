@@ -41,7 +41,10 @@ def test_retry_after_takes_seconds_or_a_timedelta() -> None:
     assert [RetryAfter(delay).seconds for delay in (1.5, timedelta(minutes=2), timedelta(seconds=-1))] == [1.5, 120, 0]
 
 
-def test_retry_after_takes_the_http_header() -> None:
-    in_a_minute = formatdate(clock.now_ms() // 1000 + 60, usegmt=True)
-    assert 59 < RetryAfter(in_a_minute).seconds <= 60
+def test_retry_after_takes_the_http_header(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_seconds = clock.now_ms() // 1000
+    monkeypatch.setattr(clock, "wall_ns", lambda: now_seconds * 10**9)
+
+    in_a_minute = formatdate(now_seconds + 60, usegmt=True)
+    assert RetryAfter(in_a_minute).seconds == 60
     assert [RetryAfter(header).seconds for header in ("120", "Fri, 31 Dec 1999 23:59:59 GMT")] == [120, 0]

@@ -349,7 +349,10 @@ def test_every_lookup_of_a_send_is_limited_by_max_block_ms(
                             await done(send(target, payload, partition=partition))
 
     asyncio.run(play())
-    assert max(allowances) <= 30
+
+    # If the clock has not ticked, the time left is `(now + 30) - now`, which can round to slightly more than 30.
+    rounding_error = 1e-6
+    assert max(allowances) <= 30 + rounding_error
 
 
 def test_short_calls_recover_although_connecting_takes_longer_than_each(
