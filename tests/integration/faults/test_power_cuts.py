@@ -166,7 +166,8 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
         return pause
 
     monkeypatch.setattr(Flusher, "_advance", rash)
-    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=r"is lost|witnesses"):
+    symptoms = r"is lost|proves that data beyond it was acknowledged"
+    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=symptoms):
         test_commit_that_shared_a_flush_survives(workshop, monkeypatch, "s")
 
 
