@@ -96,14 +96,17 @@ def producer_defaults(backend: Backend) -> dict[str, Any]:
     return config.defaults("producer") | {"batch_size": backend.default_batch_size}
 
 
-def finish_callbacks(handles: Iterable[Handle]) -> None:
-    """Run the delivery callbacks of these handles' producers, before any is closed: a callback may use the others."""
+def finish_sends(handles: Iterable[Handle]) -> None:
+    """Finish the work of these handles' producers that needs open handles. Call it before any of them is closed.
+
+    A queued asyncio send may still have to look up its topic, and a delivery callback may use any producer.
+    """
     handles = list(handles)
     # After an error, closing the producer reports its records.
     with suppress(KafkaliteError):
         for _ in range(MAX_CALLBACK_ROUNDS):
             children = [child for handle in handles for child in list(handle.children)]
-            had_callbacks = [child._finish_callbacks() for child in children if hasattr(child, "_finish_callbacks")]
+            had_callbacks = [child._finish_sends() for child in children if hasattr(child, "_finish_sends")]
             if not any(had_callbacks):
                 return
 
@@ -113,11 +116,11 @@ def finish_callbacks(handles: Iterable[Handle]) -> None:
         )
 
 
-def _finish_all_callbacks() -> None:
-    finish_callbacks(_open_handles())
+def _finish_all_sends() -> None:
+    finish_sends(_open_handles())
 
 
-lifecycle.before_stores_close.append(_finish_all_callbacks)
+lifecycle.before_stores_close.append(_finish_all_sends)
 
 
 @contextmanager

@@ -992,13 +992,17 @@ class Producer(metaclass=AnswersHabits, built_from=Handle):
         self._seal_all()
         self._queue.flush(deadline)
 
-    def _finish_callbacks(self) -> bool:
-        """Flush if any delivery's callback is still to return, and return whether one was."""
+    def _finish_sends(self) -> bool:
+        """Put queued sends into batches. Flush if any callback is still to return, and return whether one was."""
         if self._closed or not self._backend.is_open:
             return False
+
+        deadline = Deadline(self._delivery_timeout)
+        self._hooks.drain_send_queue(deadline)
+
         has_callbacks = any(batch.has_callbacks for batch in list(self._open_batches)) or self._queue.has_callbacks()
         if has_callbacks:
-            self._flush(Deadline(self._delivery_timeout))
+            self._flush(deadline)
         return has_callbacks
 
     def __del__(self) -> None:

@@ -20,7 +20,7 @@ from kafkalite import config as config_table
 from kafkalite.api import enclosing
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
-from kafkalite.api.handle import Handle, finish_callbacks, producer_defaults
+from kafkalite.api.handle import Handle, finish_sends, producer_defaults
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
@@ -713,7 +713,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         try:
             # A callback that closes the store would wait for itself.
             if not self._handle.is_closed and not is_in_producer_callback():
-                finish_callbacks([self._handle])
+                finish_sends([self._handle])
         finally:
             self._close()
 

@@ -37,6 +37,43 @@ async def main():
 asyncio.run(main())
 """
 
+# The send queue's thread starts only when something waits for it, as it may on a busy machine.
+SLOW_SEND_QUEUE = """
+import asyncio, sys, threading
+from kafkalite import aio
+from kafkalite.aio.send_queue import SendQueue
+
+is_draining = threading.Event()
+add_pieces = SendQueue._add_pieces
+drain = SendQueue.drain
+
+def add_pieces_late(self):
+    is_draining.wait()
+    add_pieces(self)
+
+def release_and_drain(self, deadline):
+    is_draining.set()
+    drain(self, deadline)
+
+SendQueue._add_pieces = add_pieces_late
+SendQueue.drain = release_and_drain
+
+async def main(target, ending):
+    store = await aio.connect(target)
+    topic = await store.topic("by-handle")
+
+    # The bulk send exceeds the buffer, so that the later sends are queued on a local store too.
+    producer = store.producer(buffer_memory=10_000)
+    producer.send_many("bulk", (bytes(100) for _ in range(2000)))
+    producer.send("by-name", b"value")
+    producer.send(topic, b"value")
+
+    if ending == "close the store":
+        await store.close()
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
 
 def test_a_crash_loses_no_input_of_a_send_in_a_task(tmp_path: Path) -> None:
     path = tmp_path / "store.klite"
@@ -62,3 +99,18 @@ def test_a_normal_exit_stores_the_called_sends(tmp_path: Path, is_served: bool) 
         subprocess.run([sys.executable, "-c", UNCLOSED_PRODUCER, target], check=True, timeout=60)
 
         assert output.end_offsets() == {0: 2001}
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+@pytest.mark.parametrize("ending", ["exit", "close the store"])
+def test_queued_sends_can_look_up_their_topics_while_the_store_closes(
+    tmp_path: Path, is_served: bool, ending: str
+) -> None:
+    path = tmp_path / "store.klite"
+    with kafkalite.connect(path) as store, kafkalite.serve(store, port=0) as server:
+        topics = [store.topic(name) for name in ("bulk", "by-name", "by-handle")]
+        target = f"kafka://{server.bootstrap}" if is_served else path
+
+        subprocess.run([sys.executable, "-c", SLOW_SEND_QUEUE, target, ending], check=True, timeout=60)
+
+        assert [topic.end_offsets() for topic in topics] == [{0: 2000}, {0: 1}, {0: 1}]
