@@ -24,6 +24,7 @@ from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
 from kafkalite.api.writing.send_owners import SendOwner, current_owner
 from kafkalite.api.writing.unstored_sends import POLL_SECONDS, unstored_sends
+from kafkalite.config import MIB
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
@@ -32,8 +33,10 @@ from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
 
-MAX_CHUNKS_IN_PLACE: Final = 100
-"""A generator with more chunks may be endless. Later sends, direct writes and commits wait only for those taken."""
+MAX_RECORDS_IN_PLACE: Final = 100_000
+"""A generator with more records may be endless. Later sends, direct writes and commits wait only for those taken."""
+MAX_BYTES_IN_PLACE: Final = 100 * MIB
+"""The same limit in bytes."""
 MEMORY_POLL_SECONDS: Final = 0.1
 """How often the send queue's thread checks for memory, even if nothing woke it."""
 
@@ -455,7 +458,6 @@ class BulkSend:
         self._lock = threading.Lock()
         """Held by the thread that takes a chunk."""
         self._taking_thread: int | None = None
-        self._chunk_count = 0
 
     def start(self, loop: asyncio.AbstractEventLoop | None) -> None:
         """Take a place and the first chunk, and leave the other chunks to a loop."""
@@ -500,8 +502,7 @@ class BulkSend:
             try:
                 self._taking_thread = threading.get_ident()
                 if self._may_continue():
-                    self._chunk_count += 1
-                    if self._chunk_count > MAX_CHUNKS_IN_PLACE and isinstance(self._reader, LazyReader):
+                    if self._may_be_endless():
                         self._move_to_new_place()
                     self._reading_context.run(self._take_chunk)
                     has_more = not self._reader.is_exhausted
@@ -524,6 +525,12 @@ class BulkSend:
             # The iterables may never end, and failed records stay in memory.
             return not self._call.is_canceled and self._call.failure is None
         return not self._call.is_refused
+
+    def _may_be_endless(self) -> bool:
+        reader = self._reader
+        if not isinstance(reader, LazyReader):
+            return False
+        return reader.record_count >= MAX_RECORDS_IN_PLACE or reader.byte_count >= MAX_BYTES_IN_PLACE
 
     def _take_chunk(self) -> None:
         try:

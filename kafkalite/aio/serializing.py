@@ -78,6 +78,10 @@ class LazyReader:
 
     def __init__(self, topic: Topic[Any, Any] | str, columns: Sequence[Any], max_records: int, max_bytes: int) -> None:
         self.is_exhausted = False
+        self.record_count = 0
+        """The number of records that were taken so far."""
+        self.byte_count = 0
+        """The size of those records."""
         self._serdes = _serdes_of(topic)
         self._columns = columns
         self._rows = enumerate(bulk.read_rows(columns))
@@ -88,7 +92,7 @@ class LazyReader:
     def fill_chunk(self) -> None:
         """Take the records of the next chunk. If this raises, the chunk has those before the error."""
         key_serde, value_serde = self._serdes
-        size = 0
+        end_byte_count = self.byte_count + self._max_bytes
         for count, (index, row) in enumerate(self._rows, 1):
             value, key, headers, timestamp_ms = row
             try:
@@ -102,8 +106,9 @@ class LazyReader:
             pairs = header_tuple(headers) if headers else ()
             self._taken_rows.append((raw_value, raw_key, pairs, timestamp_ms))
 
-            size += record_size(raw_key, raw_value, pairs)
-            if size >= self._max_bytes or count == self._max_records:
+            self.record_count += 1
+            self.byte_count += record_size(raw_key, raw_value, pairs)
+            if self.byte_count >= end_byte_count or count == self._max_records:
                 return
         self.is_exhausted = True
 

@@ -333,3 +333,19 @@ async def test_a_transaction_commits_without_the_sends_whose_errors_were_receive
             await asyncio.gather(*sends, tx.send(topic, 1), return_exceptions=True)
 
         assert await values(topic) == [1]
+
+
+@pytest.mark.parametrize("ending", ["flush", "later send", "close"])
+@in_loop
+async def test_a_small_buffer_does_not_shorten_the_wait_for_a_generator(target: str, ending: str) -> None:
+    record_count = 150
+    async with opened(target, value=bytes) as (store, topic):
+        # Each record exceeds the buffer, so it is a chunk of its own.
+        producer = store.producer(buffer_memory=1000)
+        producer.send_many(topic, (bytes(1000) for _ in range(record_count)))
+
+        if ending == "later send":
+            assert (await producer.send(topic, b"later")).offset == record_count
+        else:
+            await getattr(producer, ending)()
+            assert len(await values(topic)) == record_count

@@ -168,8 +168,11 @@ def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
 
 @on_kafkalite
 @pytest.mark.real_time
-def test_an_endless_asyncio_send_many_holds_up_nothing(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(send_queue, "MAX_CHUNKS_IN_PLACE", 2)
+@pytest.mark.parametrize("limit", ["MAX_RECORDS_IN_PLACE", "MAX_BYTES_IN_PLACE"])
+def test_an_endless_asyncio_send_many_holds_up_nothing(
+    target: str, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(send_queue, limit, 2000)
 
     async def write() -> list[Any]:
         async with aio.connect(target) as store, store.producer(buffer_memory=100_000) as producer:
@@ -184,3 +187,4 @@ def test_an_endless_asyncio_send_many_holds_up_nothing(target: str, monkeypatch:
     stored = asyncio.run(write())
 
     assert [value for value in stored if value >= 0] == list(range(len(stored) - 2))
+    assert stored.index(-1) < 100_000, "the later writes have waited for the other limit"
