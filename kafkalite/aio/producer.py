@@ -197,7 +197,6 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
     def __init__(self, context: Context, settings: Mapping[str, Any]) -> None:
         self._context = context
-        self._is_closing = False
         self._transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
         self._reset()
 
@@ -214,7 +213,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         self._waiters: Waiters | None = None
 
     def __repr__(self) -> str:
-        state = ", closed" if self._is_closing else ""
+        state = ", closed" if self._send_queue.is_closing else ""
         return f"<aio.Producer of {self._context.backend.location!r}{state}>"
 
     async def __aenter__(self) -> Self:
@@ -229,7 +228,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             await self.close()
 
     def _check_open(self) -> None:
-        if self._is_closing:
+        if self._send_queue.is_closing:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
         self._context.check_open()
 
@@ -572,7 +571,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         """
         if self._sync._closed:
             return
-        self._is_closing = True
+        self._send_queue.is_closing = True
         if not self._context.backend.is_open:
             # Without a store, this only marks the producer as closed, so it does not block the loop.
             self._sync.close()

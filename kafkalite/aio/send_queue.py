@@ -25,7 +25,7 @@ from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
 from kafkalite.api.writing.send_owners import SendOwner, current_owner
 from kafkalite.api.writing.unstored_sends import POLL_SECONDS, unstored_sends
 from kafkalite.config import MIB
-from kafkalite.errors import KafkaTimeoutError
+from kafkalite.errors import ClosedError, KafkaTimeoutError
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
 from kafkalite.system import clock, lifecycle
@@ -180,6 +180,8 @@ class SendQueue:
         self.producer = producer
         self._commit_soon = commit_soon
         self._can_add = can_add
+        self.is_closing = False
+        """Whether the asyncio producer's `close` was called."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -502,9 +504,7 @@ class BulkSend:
             try:
                 self._taking_thread = threading.get_ident()
                 if self._may_continue():
-                    if self._may_be_endless():
-                        self._move_to_new_place()
-                    self._reading_context.run(self._take_chunk)
+                    self._take_next_chunk()
                     has_more = not self._reader.is_exhausted
             except BaseException as error:
                 self._send_queue.refuse(self._place, error)
@@ -526,11 +526,24 @@ class BulkSend:
             return not self._call.is_canceled and self._call.failure is None
         return not self._call.is_refused
 
-    def _may_be_endless(self) -> bool:
+    def _take_next_chunk(self) -> None:
+        """Take a chunk. A generator that may be endless yields its place first, or ends if the producer is closing."""
         reader = self._reader
-        if not isinstance(reader, LazyReader):
-            return False
-        return reader.record_count >= MAX_RECORDS_IN_PLACE or reader.byte_count >= MAX_BYTES_IN_PLACE
+        if not isinstance(reader, LazyReader) or not _may_be_endless(reader):
+            self._reading_context.run(self._take_chunk)
+            return
+
+        # At exit, only the blocking store is closed.
+        is_closing = self._send_queue.is_closing or self._send_queue.producer._handle.is_closed
+        if not is_closing:
+            self._move_to_new_place()
+        self._reading_context.run(self._take_chunk)
+
+        if is_closing and not reader.is_exhausted:
+            raise ClosedError(
+                "the producer is closed, but send_many has not reached the end of its generator, so only its first "
+                f"{reader.record_count:,} records were sent: await send_many, or cancel it, before you close or exit"
+            )
 
     def _take_chunk(self) -> None:
         try:
@@ -542,3 +555,7 @@ class BulkSend:
     def _send_chunk(self) -> None:
         chunk = self._reader.pop_chunk()
         self._send_queue.add_chunk(self._place, partial(self._sending_context.copy().run, self._send, **chunk))
+
+
+def _may_be_endless(reader: LazyReader) -> bool:
+    return reader.record_count >= MAX_RECORDS_IN_PLACE or reader.byte_count >= MAX_BYTES_IN_PLACE

@@ -10,6 +10,7 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
+from kafkalite.aio import send_queue
 from kafkalite.api.writing import unstored_sends
 from kafkalite.errors import (
     DeliveryError,
@@ -349,3 +350,42 @@ async def test_a_small_buffer_does_not_shorten_the_wait_for_a_generator(target: 
         else:
             await getattr(producer, ending)()
             assert len(await values(topic)) == record_count
+
+
+@pytest.mark.parametrize("closed", ["producer", "store", "blocking store, as at exit"])
+@in_loop
+async def test_closing_says_where_it_has_ended_an_endless_generator(
+    target: str, monkeypatch: pytest.MonkeyPatch, closed: str
+) -> None:
+    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 2000)
+    numbers = itertools.count()
+
+    async with opened(target) as (store, topic):
+        producer = store.producer()
+        producer.send_many(topic, numbers)
+
+        async def close() -> None:
+            if closed == "producer":
+                await producer.close()
+            elif closed == "store":
+                await store.close()
+            else:
+                store._sync.close()
+
+        with pytest.raises(DeliveryError, match="send_many has not reached the end of its generator") as raised:
+            await close()
+
+    taken_count = next(numbers)
+    assert f"its first {taken_count:,} records" in str(raised.value)
+    async with opened(target) as (_, topic):
+        assert await values(topic) == list(range(taken_count))
+
+
+@in_loop
+async def test_closing_accepts_a_generator_that_ends_at_the_limit(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 2000)
+    async with opened(target) as (store, topic):
+        async with store.producer() as producer:
+            producer.send_many(topic, iter(range(2000)))
+
+        assert await values(topic) == list(range(2000))
