@@ -118,6 +118,16 @@ class GroupOffsetSync:
             ):
                 updates[target_partition] = translated
 
+            subject = f"{self._subject(group_id)} in partition {topic_partition.partition} of topic {topic.name!r}"
+            if is_final and current is not None and current > translated and target_partition not in updates:
+                self._omissions.add(
+                    subject,
+                    f"{subject}: the group is at offset {current} in the target, and is not moved back to "
+                    f"{translated}. If you have rewound it in the source, rewind it in the target too",
+                )
+            else:
+                self._omissions.remove(subject)
+
         try:
             self._alter(group_id, updates)
         except (GroupNotEmptyError, OffsetOutOfRangeError) as error:
