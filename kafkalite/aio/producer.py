@@ -197,6 +197,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
     def __init__(self, context: Context, settings: Mapping[str, Any]) -> None:
         self._context = context
+        self._is_closing = False
         self._transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
         self._reset()
 
@@ -213,7 +214,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         self._waiters: Waiters | None = None
 
     def __repr__(self) -> str:
-        state = ", closed" if self._send_queue.is_closing else ""
+        state = ", closed" if self._is_closing else ""
         return f"<aio.Producer of {self._context.backend.location!r}{state}>"
 
     async def __aenter__(self) -> Self:
@@ -228,7 +229,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             await self.close()
 
     def _check_open(self) -> None:
-        if self._send_queue.is_closing:
+        if self._is_closing:
             raise ClosedError("the producer is closed: create a new one with store.producer()")
         self._context.check_open()
 
@@ -571,7 +572,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         """
         if self._sync._closed:
             return
-        self._send_queue.is_closing = True
+        self._is_closing = True
         if not self._context.backend.is_open:
             # Without a store, this only marks the producer as closed, so it does not block the loop.
             self._sync.close()
@@ -579,6 +580,11 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         for transaction in list(self._transactions):
             await transaction.close()
+
+        if self._send_queue.places:
+            # If the program has just canceled a generator's task, that must arrive before closing ends the generator.
+            await let_errors_propagate()
+        self._send_queue.is_closing = True
 
         try:
             await self._context.threads.call(self._flush_for_close)

@@ -181,7 +181,7 @@ class SendQueue:
         self._commit_soon = commit_soon
         self._can_add = can_add
         self.is_closing = False
-        """Whether the asyncio producer's `close` was called."""
+        """Whether the asyncio producer's `close` is waiting for the last sends."""
         self._reset()
         lifecycle.reset_in_child(self._reset)
 
@@ -542,7 +542,8 @@ class BulkSend:
         if is_closing and not reader.is_exhausted:
             raise ClosedError(
                 "the producer is closed, but send_many has not reached the end of its generator, so only its first "
-                f"{reader.record_count:,} records were sent: await send_many, or cancel it, before you close or exit"
+                f"{reader.record_count:,} records were sent to topic {self._call.topic_name!r}: await send_many, or "
+                "cancel it, before you close or exit"
             )
 
     def _take_chunk(self) -> None:

@@ -389,3 +389,24 @@ async def test_closing_accepts_a_generator_that_ends_at_the_limit(target: str, m
             producer.send_many(topic, iter(range(2000)))
 
         assert await values(topic) == list(range(2000))
+
+
+@pytest.mark.parametrize("closed", ["producer", "store"])
+@in_loop
+async def test_closing_accepts_an_endless_generator_that_was_just_canceled(
+    target: str, monkeypatch: pytest.MonkeyPatch, closed: str
+) -> None:
+    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 0)
+    numbers = itertools.count()
+
+    async with opened(target) as (store, topic):
+        producer = store.producer()
+        await producer.send(topic, -1)  # The topic is known from now on, so the loop takes chunks without a pause.
+        sending = asyncio.create_task(producer.send_many(topic, numbers))
+        await asyncio.sleep(0)
+
+        sending.cancel()
+        await (producer if closed == "producer" else store).close()
+
+    async with opened(target) as (_, topic):
+        assert await values(topic) == list(range(-1, next(numbers)))
