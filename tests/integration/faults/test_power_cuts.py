@@ -166,8 +166,7 @@ def test_canary_a_flush_assumed_to_cover_concurrent_writes(workshop: Path, monke
         return pause
 
     monkeypatch.setattr(Flusher, "_advance", rash)
-    symptoms = r"is lost|proves that data beyond it was acknowledged"
-    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=symptoms):
+    with LEDGER.isolated(), pytest.raises((AssertionError, CorruptRecordError), match=r"is lost|frame at 0x"):
         test_commit_that_shared_a_flush_survives(workshop, monkeypatch, "s")
 
 

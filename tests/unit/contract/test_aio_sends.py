@@ -372,7 +372,7 @@ async def test_closing_says_where_it_has_ended_an_endless_generator(
             else:
                 store._sync.close()
 
-        with pytest.raises(DeliveryError, match="send_many has not reached the end of its generator") as raised:
+        with pytest.raises(DeliveryError, match=r"generator.*topic 'out'") as raised:
             await close()
 
     taken_count = next(numbers)
