@@ -188,7 +188,7 @@ def test_the_first_host_does_not_initialize_over_existing_replicas(
         (tmp_path / "backup").rename(tmp_path / "a")
 
     healthy.start("a")
-    until(lambda: re.search(r"\bb, c .*confirm", healthy.problems()["a"]))
+    until(lambda: re.search(r"\bb, c .*confirm", healthy.problems().get("a", "")))
     healthy.start("bc")
     until(lambda: all("cluster recover" in problem for problem in healthy.problems().values()))
     until(lambda: healthy.roles() == {"a": "waits for the cluster", "b": "follower", "c": "follower"})
@@ -299,12 +299,16 @@ def test_a_host_on_a_small_volume_discards_its_store_once_two_others_are_in_sync
     healthy.stop("c")
     until(lambda: len(healthy.node("a").record.in_sync) == 2)
     healthy.stop("b")
+    # The leader counts an idle follower as intact until the next heartbeat fails.
+    until(lambda: healthy.node("a").status()["in_sync"] == ["a"])
+
     flip(tmp_path / "c", MARKS[0])
     if is_damaged:  # so that it cannot be opened
         (tmp_path / "c" / "superblock").write_bytes(b"?" * 8192)
     healthy.start("c")
-    until(lambda: "two intact replicas" in healthy.problems()["c"])
+    until(lambda: "two intact replicas" in healthy.problems().get("c", ""))
     assert file_with(tmp_path / "c", MARKS[2])
+
     healthy.start("b")
     wait_until_replaced(healthy, "c", replica_id)
     assert healthy.values("c") == expected
