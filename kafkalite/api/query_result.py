@@ -27,9 +27,11 @@ SHOWN_ROWS = 20
 class Row(tuple[Any, ...]):
     """A row of a query: a tuple whose columns can also be read by name, as `row.carrier` or `row["carrier"]`.
 
-    `dict(row)` works. A column named `count` or `index` replaces the tuple's method, and one named `key` or `deleted`
-    replaces the attribute below, except in a streaming query whose rows have keys. There, and for a column named
-    `columns` or `keys`, use brackets.
+    `dict(row)` works. A column named `count` or `index` replaces the tuple's method, and one named `columns`, `key` or
+    `deleted` replaces the attribute below. `keys` is always the method, so use brackets for a column with that name.
+
+    In a streaming query whose rows have keys, `row.key` and `row.deleted` raise `AttributeError` if a column has the
+    same name. Use brackets for the column, or rename it with AS.
 
     Attributes:
         columns: The column names.
@@ -41,6 +43,8 @@ class Row(tuple[Any, ...]):
     """
 
     __slots__ = ()
+    # No column can replace `_fields`. pandas takes the column names from it, as it does for a named tuple.
+    _fields: ClassVar[tuple[str, ...]] = ()
     columns: ClassVar[tuple[str, ...]] = ()
     key: bytes | None = None
     deleted: bool = False
@@ -56,7 +60,7 @@ class Row(tuple[Any, ...]):
         Returns:
             The column names.
         """
-        return self.columns
+        return self._fields
 
     @overload
     def __getitem__(self, index: SupportsIndex | str, /) -> Any: ...
@@ -64,24 +68,29 @@ class Row(tuple[Any, ...]):
     def __getitem__(self, index: slice, /) -> tuple[Any, ...]: ...
     def __getitem__(self, index: Any, /) -> Any:
         if isinstance(index, str):
-            if index not in self.columns:
-                raise KeyError(_no_such_column(index, self.columns))
-            index = self.columns.index(index)
+            if index not in self._fields:
+                raise KeyError(_no_such_column(index, self._fields))
+            index = self._fields.index(index)
         return tuple.__getitem__(self, index)
 
     def __getattr__(self, name: str) -> Any:
-        # The columns are properties of the row's class, so Python calls this only for other names.
-        raise AttributeError(_no_such_column(name, self.columns))
+        # The columns are properties of the row's class. Python calls this for other names, and for ambiguous ones.
+        if name in self._fields:
+            raise AttributeError(
+                f"row.{name} is ambiguous, because it is both a column and an attribute of the row: use row[{name!r}] "
+                "for the column, or rename the column with AS to read the attribute"
+            )
+        raise AttributeError(_no_such_column(name, self._fields))
 
     def __repr__(self) -> str:
-        values = ", ".join(f"{name}={value!r}" for name, value in zip(self.columns, self, strict=True))
+        values = ", ".join(f"{name}={value!r}" for name, value in zip(self._fields, self, strict=True))
         if change_of(self).deleted:
             return f"<deleted Row({values})>"
         return f"Row({values})"
 
     def __reduce__(self) -> tuple[Any, ...]:
         # A row's class is created at run time, so pickle could not find it by name.
-        return _row, (self.columns, change_of(self))
+        return _row, (self._fields, change_of(self))
 
 
 def change_of(row: Row) -> RowChange:
@@ -97,18 +106,19 @@ def _no_such_column(name: str, columns: tuple[str, ...]) -> str:
 @lru_cache(maxsize=64)
 def row_type(columns: tuple[str, ...], *, has_key: bool = False) -> Callable[[Sequence[Any]], Row]:
     """Return the class of rows with these columns. Only rows with a key have room for attributes."""
-    # pandas takes the column names from `_fields`, as it does for a named tuple.
-    namespace: dict[str, object] = {"columns": columns, "_fields": columns}
-    reserved_names = set(vars(Row))
+    namespace: dict[str, object] = {"_fields": columns}
     if not has_key:
         namespace["__slots__"] = ()
-        reserved_names -= {"key", "deleted"}  # These are constant in such a row, so a column is what the user means.
 
     for position, name in enumerate(columns):
-        is_reserved = name in reserved_names or name.startswith("__")
-        if not is_reserved:
+        if has_key and name in ("key", "deleted"):
+            # Either meaning could be the intended one. Without a getter, the property leaves it to `Row.__getattr__`.
+            namespace[name] = property()
+        elif name != "keys" and not name.startswith("__"):  # `dict(row)` calls `keys`.
             # Of several columns with one name, the first counts, as it does for `row[name]`.
             namespace.setdefault(name, _column_property(position))
+
+    namespace.setdefault("columns", columns)
     return type("Row", (Row,), namespace)
 
 

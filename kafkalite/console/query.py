@@ -223,8 +223,8 @@ def _print_rows(result: kafkalite.QueryResult, *, adds_window: bool) -> None:
     is_truncated = False
     warning_count = 0
     for count, row in enumerate(result):
-        if row.columns != names:  # they were not known before this record
-            names = row.columns
+        if row.keys() != names:  # they were not known before this record
+            names = row.keys()
             print_columns(names)
             kinds = [None] * (len(extra) + len(names))
         if count == MAX_ROWS and not result.is_endless:

@@ -54,10 +54,10 @@ def print_rows(result: QueryResult, rows: Iterator[Row], row_format: Format, max
 
     batch_rows = 1 if result.is_endless else BATCH_ROWS
     while batch := list(islice(rows, batch_rows)):
-        if batch[0].columns != columns:
+        if batch[0].keys() != columns:
             # A streaming `SELECT *` gets a column for each new field, and with it a new header.
             printer = new_printer()
-            columns = batch[0].columns
+            columns = batch[0].keys()
         _write(printer.lines(columns, batch))
         count += len(batch)
 

@@ -43,14 +43,38 @@ def test_a_column_replaces_a_method_of_tuple() -> None:
 
 
 def test_a_row_keeps_its_own_attributes() -> None:
-    columns = ("keys", "key", "deleted", "columns", "_fields", "__len__", "__slots__")
-    row = row_type(columns, has_key=True)("abcdefg")
+    columns = ("keys", "_fields", "__len__", "__slots__")
+    row = row_type(columns, has_key=True)("abcd")
 
-    assert dict(row) == dict(zip(columns, "abcdefg", strict=True))
+    assert dict(row) == dict(zip(columns, "abcd", strict=True))
     assert row.key is None
     assert row.deleted is False
     assert row.columns == columns
-    assert len(row) == 7
+    assert len(row) == 4
+
+
+@pytest.mark.parametrize("key", [None, b"tea"])
+def test_a_column_named_columns_is_an_attribute(key: bytes | None) -> None:
+    row = _row(("table", "columns"), RowChange(("orders", 3), key, False))
+
+    for same_row in row, pickle.loads(pickle.dumps(row)):
+        column_count: object = same_row.columns
+        assert column_count == 3
+        assert same_row.keys() == ("table", "columns")
+        assert dict(same_row) == {"table": "orders", "columns": 3}
+        assert repr(same_row) == "Row(table='orders', columns=3)"
+
+
+@pytest.mark.parametrize("name", ["key", "deleted"])
+def test_an_attribute_that_is_also_a_column_of_a_row_with_a_key_is_refused(name: str) -> None:
+    change = RowChange(("tea", True), b"identity", False)
+    row = _row(("item", name), change)
+
+    for same_row in row, copy.copy(row), pickle.loads(pickle.dumps(row)):
+        with pytest.raises(AttributeError, match=rf"row\['{name}'\]"):
+            getattr(same_row, name)
+        assert same_row[name] is True
+        assert change_of(same_row) == change
 
 
 def test_columns_named_key_and_deleted_are_attributes_of_a_row_without_a_key() -> None:

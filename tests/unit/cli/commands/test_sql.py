@@ -48,6 +48,13 @@ def test_it_prints_rows_as_they_come(run: Run, shop: Path) -> None:
     assert run("sql", shop, text, "--csv").stdout == 'item,amount\ntea,1500\n"pot, red",\n'
 
 
+@pytest.mark.parametrize("name", ["columns", "keys", "key", "deleted"])
+def test_a_column_may_have_the_name_of_an_attribute_of_rows(run: Run, shop: Path, name: str) -> None:
+    result = run("sql", shop, f'SELECT 3 AS "{name}"', "--csv")
+
+    assert result.stdout == f"{name}\n3\n"
+
+
 def test_an_error_is_one_line(run: Run, shop: Path) -> None:
     result = run("sql", shop, "SELECT * FROM ordrs")
     assert result.exit_code == 1
