@@ -9,6 +9,7 @@ Work inside one C call, such as `sorted` or `dict.copy`, is not counted.
 """
 
 import contextlib
+import gc
 import sys
 import threading
 from collections import Counter
@@ -73,6 +74,11 @@ def metered() -> Iterator[Measure]:
         nonlocal current
         cost = Cost()
         previous_tracer = sys.gettrace()
+
+        # A collection would run the finalizers of unrelated objects, and their calls would count for this operation.
+        was_collecting = gc.isenabled()
+        gc.disable()
+
         current = cost
         sys.settrace(on_call)
         try:
@@ -80,6 +86,8 @@ def metered() -> Iterator[Measure]:
         finally:
             sys.settrace(previous_tracer)
             current = None
+            if was_collecting:
+                gc.enable()
         return cost
 
     previous_thread_tracer = threading.gettrace()
