@@ -23,7 +23,6 @@ The core, from the application down to the disk:
     storage/         the engine: the journal, the index and the cleaner
     system/          clocks, files, memory maps and locks, for each platform
     formats/         record batches, serdes and the other encodings
-    accelerator/     the optional C version of the most frequent calls
     runtime/         being a guest in the application's Python process
     config           the settings
     model, errors, reports, stats, version

@@ -27,7 +27,7 @@ from click.shell_completion import CompletionItem
 from rich.console import Console
 from rich.text import Text
 
-from kafkalite import KafkaliteError, __version__, accelerator
+from kafkalite import KafkaliteError, __version__
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
 from kafkalite.runtime.extras import HAS_NETWORK, NETWORK_IS_MISSING
@@ -268,7 +268,7 @@ HELP_LAYOUT = {
     epilog=examples("kafkalite info shop.klite", "kafkalite consume shop.klite orders -o -10"),
 )
 @click.rich_config(HELP_LAYOUT)
-@click.version_option(__version__, message=f"kafkalite %(version)s ({accelerator.description})")
+@click.version_option(__version__, message="kafkalite %(version)s")
 def cli() -> None:
     """The SQLite of Kafka: topics in one file, for any number of processes.
 

@@ -66,8 +66,7 @@ def is_interrupt(error: BaseException | None) -> bool:
         return False
     catching_module = modules[0]
     is_raised_by_application = _is_application(modules[-1])
-    # The accelerator has no frame of its own, and catches only around system calls.
-    expects_errno = catching_module.startswith(_SYSTEM_CALLERS) or not catching_module.startswith("kafkalite.")
+    expects_errno = catching_module.startswith(_SYSTEM_CALLERS)
     return is_raised_by_application and expects_errno
 
 

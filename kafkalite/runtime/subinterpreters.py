@@ -1,10 +1,10 @@
 """Importing this module raises `UnsupportedError` if another interpreter of this process has imported kafkalite.
 
 A process must open each index only once, because closing a second descriptor releases LMDB's locks for the first.
-Interpreters do not see each other's open stores, and the accelerator's static variables refer to objects of only one.
+Interpreters do not see each other's open stores.
 
-py-lmdb creates its classes once for the whole process, so one of them can hold the mark, with or without the
-accelerator. Unlike an environment variable, the mark does not survive an exec.
+py-lmdb creates its classes once for the whole process, so one of them can hold the mark. Unlike an environment
+variable, the mark does not survive an exec.
 """
 
 import sys

@@ -14,9 +14,8 @@ after a power failure. So the first process that wants to write marks the store 
 After a kill or an error, the page still has that flag, so the next writer finishes these steps. If no process is left,
 the next one to open the store overwrites the second half, and rebuilds an index that lacks step 3.
 
-Every write transaction of the index is preceded by `Index.before_write`, which leads here. The accelerator needs no
-check, because it declines until its process has made a commit in Python. Code that changes the journal without an
-earlier transaction calls `Engine.prepare_to_write`.
+Every write transaction of the index is preceded by `Index.before_write`, which leads here. Code that changes the
+journal without an earlier transaction calls `Engine.prepare_to_write`.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """`memory_barrier()`: other processes see this thread's earlier reads and writes before its later ones.
 
 Two processes that each write a word of shared memory and then read the other's word need this in between. Otherwise
-both may read the old value, even on x86. The accelerator has C11's sequentially consistent fence. Python has none:
+both may read the old value, even on x86. Python has no fence, so this uses the system's:
 
     x86        Taking a lock runs an instruction with the prefix LOCK, which is a full barrier on this processor only.
                In C11, and on ARM, an earlier write and a later read may both move into the locked section, and swap.
@@ -19,7 +19,6 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Final
 
-from kafkalite import accelerator
 from kafkalite.errors import UnsupportedError
 from kafkalite.runtime import interrupts
 
@@ -77,15 +76,10 @@ def _futex_fence() -> Callable[[], object]:
             return wake
 
     raise UnsupportedError(
-        f"kafkalite has no memory barrier for this processor ({_MACHINE}) without its C accelerator: install the "
-        "system's libatomic package, or install kafkalite again with a C compiler"
+        f"kafkalite has no memory barrier for this processor ({_MACHINE}) without libatomic: install that library "
+        "(Debian, Ubuntu, Raspberry Pi OS: `sudo apt install libatomic1`; Alpine: `apk add libatomic`)"
     )
 
 
-memory_barrier: Callable[[], None]
-if accelerator.is_enabled:
-    memory_barrier = accelerator.c.memory_barrier
-elif _MACHINE in ("x86_64", "i386", "i686"):
-    memory_barrier = _locked_instruction
-else:
-    memory_barrier = _system_barrier
+_IS_X86: Final = _MACHINE in ("x86_64", "i386", "i686")
+memory_barrier: Callable[[], None] = _locked_instruction if _IS_X86 else _system_barrier

@@ -11,7 +11,6 @@ import rich_click as click
 from rich.text import Text
 
 import kafkalite
-from kafkalite import accelerator
 from kafkalite.api.connect import MEMORY
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
@@ -53,9 +52,6 @@ class SecurityOptions(TypedDict):
     tls_cert: str | None
     tls_key: str | None
     insecure: bool
-
-
-PYTHON_CHECK: Final = "records are checked in Python; reinstall with a C compiler to make that faster"
 
 
 @click.command(
@@ -209,8 +205,7 @@ def _split_settings(store: str, settings: Mapping[str, str]) -> tuple[dict[str, 
 def _announce(store: str, server: kafkalite.Server | None, addresses: Mapping[str, str | None]) -> None:
     """Report that everything is ready: to the user on standard error, and to programs on standard output."""
     if server is not None:
-        check = "records are checked in C" if accelerator.is_enabled else PYTHON_CHECK
-        output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop ({check})")
+        output.print_message(f"{store} is served at {server.bootstrap}; press Ctrl-C to stop")
     output.print_json(addresses)
 
 

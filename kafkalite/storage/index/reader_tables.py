@@ -14,7 +14,7 @@ Readers use LMDB as it is. The writer connects the tables, while it holds the st
 
 **Only the holder of WRITE stores a committed number.** A late store would undo a later commit. So after a writer is
 killed or suspended in step 3, some tables are one commit behind until the next process gets WRITE. That commit has not
-been acknowledged. `accelerator/tables.c` does steps 2 and 3 for the commits in C.
+been acknowledged.
 
 Tables are joined under the store's RECOVER lock, and created and removed under both RECOVER and WRITE. A table that has
 once been unused is never joined again, so writers may forget it at any time.

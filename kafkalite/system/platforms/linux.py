@@ -14,7 +14,6 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from kafkalite import accelerator
 from kafkalite.runtime import interrupts
 from kafkalite.system import descriptors
 from kafkalite.system.access import FileAccess
@@ -70,8 +69,6 @@ _SKEW_SAMPLES: Final = 3
 _TCP_TABLE_ATTEMPTS: Final = 3
 """The maximum number of reads of the socket table. The kernel may skip a row while other sockets come and go."""
 
-_set_lock = accelerator.c.set_lock if accelerator.is_enabled else fcntl.fcntl
-"""`fcntl` for a lock command that never waits. The C module's version makes the same call, but keeps the GIL."""
 pwritev = os.pwritev
 flush = os.fdatasync
 flush_directory = os.fsync
@@ -244,12 +241,12 @@ def _flock(kind: int, byte: int, count: int = 1) -> bytes:
 
 def lock_call(fd: int, byte: int, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:
     kind = fcntl.F_WRLCK if exclusive else fcntl.F_RDLCK
-    return functools.partial(_set_lock, fd, _F_OFD_SETLK, _flock(kind, byte, count))
+    return functools.partial(fcntl.fcntl, fd, _F_OFD_SETLK, _flock(kind, byte, count))
 
 
 def unlock_call(fd: int, byte: int, *, count: int = 1) -> Callable[[], object]:
     """Return a function that releases a lock. A `partial` runs no Python code, so Ctrl-C cannot interrupt it."""
-    return functools.partial(_set_lock, fd, _F_OFD_SETLK, _flock(fcntl.F_UNLCK, byte, count))
+    return functools.partial(fcntl.fcntl, fd, _F_OFD_SETLK, _flock(fcntl.F_UNLCK, byte, count))
 
 
 def is_locked(fd: int, byte: int, *, also_shared: bool = False) -> bool:
