@@ -25,7 +25,7 @@ Modules:
     delayed           the log of scheduled records
     delay_timer       delivers them when they are due
 
-    opening           opens and closes a store, and decides whether to trust its index
+    opening/          opens and closes a store, and decides whether to trust its index
     first_write       marks a cleanly closed store as open
     recovery          derives the index from the journal
     validation        checks what a journal says

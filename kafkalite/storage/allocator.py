@@ -26,7 +26,7 @@ from kafkalite.runtime.log import rarely
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.commit import Committer
 from kafkalite.storage.index import index, index_map, key_index, ledger
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.journal import frame, segment
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.space import SEGMENT, Space

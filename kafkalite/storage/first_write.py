@@ -24,17 +24,19 @@ from functools import partial
 import lmdb
 
 from kafkalite.errors import StoreGoneError
-from kafkalite.storage import opening, recovery
+from kafkalite.storage import recovery
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import mounts, superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
+from kafkalite.storage.opening import marking
+from kafkalite.storage.opening.opened import Opened
 from kafkalite.system import disk
 
 
-def prepare_to_write(place: Place, opened: opening.Opened, make_room: Callable[[int], object]) -> None:
+def prepare_to_write(place: Place, opened: Opened, make_room: Callable[[int], object]) -> None:
     """Mark the store as open, unless a process has done that. The caller holds WRITE, and has no open transaction.
 
     `make_room` is called with the size of a segment that is about to be created.
@@ -62,7 +64,7 @@ def prepare_to_write(place: Place, opened: opening.Opened, make_room: Callable[[
         # The index is not looked up by its path, because the store may have been moved since it was opened.
         at_open = opened.superblock
         mark_open = partial(
-            opening.mark_open, place, opened.fd, block, index_inode=at_open.index_inode, index_size=at_open.index_size
+            marking.mark_open, place, opened.fd, block, index_inode=at_open.index_inode, index_size=at_open.index_size
         )
         opened.journal.overwrite(mark_open)
 
@@ -71,9 +73,7 @@ def prepare_to_write(place: Place, opened: opening.Opened, make_room: Callable[[
     page.has_clean_end[0] = False
 
 
-def _begin_era(
-    opened: opening.Opened, block: Superblock, end: JournalEnd, make_room: Callable[[int], object]
-) -> Superblock:
+def _begin_era(opened: Opened, block: Superblock, end: JournalEnd, make_room: Callable[[int], object]) -> Superblock:
     """Create the next era's first segment, and return the superblock that names it, without writing that.
 
     This needs no SPARE, because no other thread prepares or removes a segment while the store is closed cleanly.

@@ -50,7 +50,8 @@ from kafkalite.storage import internal_logs, validation
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit import segment_row
 from kafkalite.storage.index import checkpoint, index, key_index, key_recovery, ledger, replacements, secondary
-from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
+from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.index.key_recovery import IndexedLog
 from kafkalite.storage.index.producers import next_state, state_with_copy
 from kafkalite.storage.index.stale_rows import StaleRows

@@ -33,7 +33,7 @@ from kafkalite.config import INT64_MAX, KIB, MIB
 from kafkalite.errors import StoreFullError
 from kafkalite.storage import space_rules
 from kafkalite.storage.index import index, secondary
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index_map import MIN_SIZE
 from kafkalite.storage.journal import index_directory, segment
 from kafkalite.storage.journal.journal import Journal

@@ -7,7 +7,7 @@ from typing import Any, Final
 import lmdb
 import pytest
 
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index_map import IndexMap
 
 TINY: Final = 1 << 16

@@ -19,12 +19,13 @@ from typing import Any, NamedTuple
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.formats.records import batch
-from kafkalite.storage import opening, recovery
+from kafkalite.storage import recovery
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import SuperblockState
+from kafkalite.storage.opening import creating
 from kafkalite.storage.recovery import JournalScan
 from kafkalite.system import disk
 from tests.unit.storage.kit import abandon
@@ -153,7 +154,7 @@ def derive(path: Path, *, is_closed: bool | None = None) -> Answer:
         block = superblock.read(fd, str(path))
         if block is None:
             # `connect` takes this for an unfinished creation, which it restarts only if the store is empty.
-            opening._check_is_empty(place, fd)
+            creating.check_is_empty(place, fd)
             return {}
     finally:
         disk.close(fd)

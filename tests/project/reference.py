@@ -162,7 +162,7 @@ LIMITS = (
     ),
     Limit(
         "index space retained for a paused reader",
-        "kafkalite.storage.index.index:MAX_HELD_BYTES",
+        "kafkalite.storage.index.database:MAX_HELD_BYTES",
         "bytes",
         "appends wait for that process; `StoreBusyError` names it",
     ),
@@ -412,7 +412,7 @@ LIMITS = (
     Limit("memory to compile it", "kafkalite.formats.protobuf.compiler:MAX_MEMORY_BYTES", "bytes", "status 422"),
     Limit(
         "wait for another process to open or close the store, unless it is making progress with a rebuild",
-        "kafkalite.storage.opening:OPEN_TIMEOUT",
+        "kafkalite.storage.opening.opened:OPEN_TIMEOUT",
         "s",
         "`StoreBusyError` names the process",
     ),

@@ -24,9 +24,9 @@ from kafkalite.backend.operation import Append
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import control, native
 from kafkalite.formats.records.envelope import LOG_APPEND_TIME
-from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal.frame import RELOCATED
+from kafkalite.storage.opening import trusting
 from kafkalite.system import clock, disk
 from tests.kit import damage, procs, small_store, v2_batches
 from tests.kit import independent_reader as reader
@@ -64,7 +64,7 @@ def fixed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk, "pid_namespace", lambda: 0xF0000001)
     monkeypatch.setattr(disk, "path_size", lambda path: 32768 if path.exists() else 0)
     monkeypatch.setattr(disk, "changed_ns", lambda _: NOON * 1_000_000)
-    monkeypatch.setattr(opening, "_digest", lambda _: 0xD16E57)  # another LMDB lays its pages out in another way
+    monkeypatch.setattr(trusting, "_digest", lambda _: 0xD16E57)  # another LMDB lays its pages out in another way
     monkeypatch.setattr(clock, "wall_ns", lambda: NOON * 1_000_000)
 
 

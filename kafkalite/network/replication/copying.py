@@ -25,7 +25,6 @@ from kafkalite.api.connect import connect
 from kafkalite.errors import KafkaliteError, StoreFullError
 from kafkalite.network.replication.connection import COPY, Message, ReplicationConnection, json_body
 from kafkalite.runtime.log import log
-from kafkalite.storage import opening
 from kafkalite.storage.copy.backup import superblock_of
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy
 from kafkalite.storage.engine import Engine
@@ -33,6 +32,7 @@ from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, VOLUME_ENTRY, Place, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
+from kafkalite.storage.opening import marking
 from kafkalite.storage.replica.follower import FLUSH_BYTES
 from kafkalite.storage.withdrawal import withdraw
 from kafkalite.system import disk, permissions
@@ -170,7 +170,7 @@ def receive(
             leader_mode = plan.get("mode", READ_WRITE_BITS)
             permissions.apply_access(new, disk.access_of(place.path).limited_to_readers_of(leader_mode))
             resolve(new).correct_access(resolve(place.path).access().limited_to_readers_of(leader_mode))
-        opening.adopt(resolve(new), copy.epoch)
+        marking.adopt(resolve(new), copy.epoch)
         connect(new, create=False).close()  # derives the index, which reads the whole journal: a damaged copy raises
     except KafkaliteError:  # not a lost connection: the copy may be damaged, or fill the disk
         disk.remove_files(new)

@@ -64,7 +64,7 @@ from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import place_at, resolve
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import JournalEnd
-from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.system import descriptors, disk, health
 from kafkalite.system.clock import Deadline, monotonic, sleep
 from kafkalite.system.locks import FREEING_TIMEOUT

@@ -90,7 +90,7 @@ from kafkalite.network.server.monitoring import Counters
 from kafkalite.runtime.log import Outage, log, rarely
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.journal.segment import FIRST_SIZE
-from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.system import clock, disk, health

@@ -51,7 +51,8 @@ from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
-from kafkalite.storage.index.index import Index, Positions
+from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import frame, index_directory, segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at

@@ -68,7 +68,7 @@ from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import log
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.runtime.scalars import accepts_numpy
-from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs, opening
+from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.cleaner import published, segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
@@ -86,6 +86,7 @@ from kafkalite.storage.internal_logs import (
 )
 from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
+from kafkalite.storage.opening import closing, opener
 from kafkalite.storage.repair import repair
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import records_of_kind
@@ -196,11 +197,11 @@ def _exclusive_engine(place: Place) -> Iterator[Engine]:
     with repair.exclusive_access(place):
         pass
 
-    opened = opening.open_store(place, create=False, read_only=False)
+    opened = opener.open_store(place, create=False, read_only=False)
     try:
         engine = Engine(place, opened)
     except BaseException:
-        opening.close_unused(opened)
+        closing.close_unused(opened)
         raise
 
     with contextlib.closing(engine):

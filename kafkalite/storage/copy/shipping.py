@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.model import Progress
-from kafkalite.storage import opening, recovery
+from kafkalite.storage import recovery
 from kafkalite.storage.cleaner.segment_space import free_segments
 from kafkalite.storage.copy import backup
 from kafkalite.storage.copy.retained import RetainedJournal
@@ -26,6 +26,7 @@ from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
+from kafkalite.storage.opening import trusting
 from kafkalite.storage.repair.check import check_open_store
 from kafkalite.system import disk
 
@@ -261,7 +262,7 @@ class StoreBuilder:
             state=SuperblockState.CLOSED_CLEANLY,
             write_number=0,
             store_id=first_header.store_id,
-            boot_id=opening.NO_BOOT_ID,
+            boot_id=trusting.NO_BOOT_ID,
             device=0,
             pid_namespace=0,
             journal_inode=0,

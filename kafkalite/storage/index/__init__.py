@@ -2,7 +2,8 @@
 
 Modules:
 
-    index          the tables, and transactions on them
+    database       the LMDB environment of one process, and its transactions
+    index          the formats of the rows, and searches among them
     producers      the state of idempotent producers
     key_index      the offsets of each key's records
     secondary      secondary indexes and sums

@@ -41,7 +41,8 @@ import lmdb
 from kafkalite.config import MIB
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage.index import index
-from kafkalite.storage.index.index import Index, Positions
+from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.superblock import Superblock

@@ -23,7 +23,8 @@ from kafkalite.formats.records import batch
 from kafkalite.formats.records.envelope import Envelope
 from kafkalite.storage import batch_reads
 from kafkalite.storage.index import index, key_index, ledger
-from kafkalite.storage.index.index import BatchRow, Index
+from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.index.key_index import ENTRY
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.rebuild_progress import Report

@@ -35,7 +35,8 @@ import msgpack
 
 from kafkalite.backend.scheduled import ID_SIZE, SUFFIX
 from kafkalite.storage.index import index
-from kafkalite.storage.index.index import SECONDARY, STATE, TOPICS, Index
+from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import SECONDARY, STATE, TOPICS
 
 TOPIC_COUNT: Final = SECONDARY + b"T"
 PARTITION_COUNT: Final = SECONDARY + b"P"

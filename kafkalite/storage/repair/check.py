@@ -40,7 +40,7 @@ from kafkalite.storage.copy.backup import copy_index
 from kafkalite.storage.copy.retained import RetainedJournal, restarting
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import mounts, segment
 from kafkalite.storage.journal.frame import Frame
@@ -48,7 +48,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
-from kafkalite.storage.opening import is_trusted
+from kafkalite.storage.opening.trusting import is_trusted
 from kafkalite.storage.recovery import Derivation, JournalScan, SegmentPath
 from kafkalite.storage.repair import damaged_files, salvage
 from kafkalite.storage.repair.salvage import Owners, Salvage

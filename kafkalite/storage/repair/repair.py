@@ -45,7 +45,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import Header
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
-from kafkalite.storage.opening import NO_BOOT_ID
+from kafkalite.storage.opening.trusting import NO_BOOT_ID
 from kafkalite.storage.repair.check import check, check_journal, half_problems, index_problems
 from kafkalite.storage.repair.damaged_files import damaged_halves, read_superblock
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from kafkalite.errors import CorruptRecordError, NotLeaderError, StoreBusyError, StoreFailedError, StoreFullError
 from kafkalite.model import Progress
 from kafkalite.reports import VacuumReport
-from kafkalite.storage import opening, recovery
+from kafkalite.storage import recovery
 from kafkalite.storage.cleaner.cleaner import Groups
 from kafkalite.storage.cleaner.purge import warnings_about_originals
 from kafkalite.storage.cleaner.scheduler import cleaner_of, scheduler_of
@@ -23,6 +23,7 @@ from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import replacement, upload_state
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import JournalEnd
+from kafkalite.storage.opening import rebuilding
 from kafkalite.storage.repair import repair
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import Salvage
@@ -50,7 +51,7 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     try:
         with repair.exclusive_access(place):
             # This deletes the index and its checkpoint, which may still have removed keys, and derives a new index.
-            opening.rebuild_closed(place)
+            rebuilding.rebuild_closed(place)
     except StoreBusyError:
         # A new file has no index, so the process that has opened it meanwhile has built a new one.
         if not is_replaced:

@@ -7,7 +7,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.journal.place import resolve
 from tests.integration.containers.kit import Start
 from tests.kit import budget, containers

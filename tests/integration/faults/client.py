@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import kafkalite
 from kafkalite.errors import KafkaTimeoutError, OffsetConflictError, OutcomeUnknownError, StoreBusyError
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.system import disk
 from tests.kit.forks import PATIENCE_S, Board
 from tests.kit.history import Name, Recorder, Run, log_name, name_of, value_of

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import trusting
 from tests.kit import budget, damage, small_store
 from tests.kit.forked_child import ForkedChild, forked
 from tests.kit.ledger import LEDGER
@@ -154,7 +154,7 @@ def put(file: Path, data: bytes) -> None:
 def test_canary_an_unverified_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Opened as it is, a damaged index kills, or lies."""
     truth = small_store.make(tmp_path / "s")
-    monkeypatch.setattr(opening, "is_trusted", lambda *_: True)
+    monkeypatch.setattr(trusting, "is_trusted", lambda *_: True)
     with LEDGER.isolated() as mine:
         assert harmed(truth, tmp_path / "vault", 1, 40)
     assert mine.results["dead"] + mine.results["wrong"] > 0

@@ -20,9 +20,9 @@ import pytest
 import kafkalite
 from kafkalite import KafkaliteError
 from kafkalite.errors import CorruptRecordError, NotAStoreError
-from kafkalite.storage import opening
 from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import trusting
 from kafkalite.system import disk
 from tests.kit import damage, small_store
 from tests.kit.forked_child import ForkedChild, forked
@@ -163,12 +163,12 @@ def test_every_length_of_the_index(truth: Truth) -> None:
     state = state_of(truth.path)
     fd = disk.open_file(place.file, write=False)
     try:
-        assert opening.is_trusted(place, fd, state)
+        assert trusting.is_trusted(place, fd, state)
         with damage.cut(place.index, state.index_size - 1):
             for length in lengths(place.index):
-                assert not opening.is_trusted(place, fd, state)
+                assert not trusting.is_trusted(place, fd, state)
                 LEDGER.fault(f"open {truth.path.name} {state.state.name}", length // 256, "index cut")
-        assert opening.is_trusted(place, fd, state)
+        assert trusting.is_trusted(place, fd, state)
     finally:
         disk.close(fd)
 
@@ -285,7 +285,7 @@ def test_canary_an_index_trusted_at_any_length(tmp_path: Path, monkeypatch: pyte
     """Opened as it is, a cut index kills the process, or fails it."""
     truth = small_store.make(tmp_path / "s")
     image = Image(truth.path, tmp_path / "vault")
-    monkeypatch.setattr(opening, "is_trusted", lambda *_: True)
+    monkeypatch.setattr(trusting, "is_trusted", lambda *_: True)
     said = []
     for pages in (1, 2, 4, 6):
         image.restore()

@@ -15,11 +15,11 @@ from kafkalite import Store, accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
 from kafkalite.errors import StoreBusyError, StoreFailedError, StoreLocationError
-from kafkalite.storage import opening
-from kafkalite.storage.index import index, reader_tables
+from kafkalite.storage.index import database, reader_tables
 from kafkalite.storage.index.reader_table import Table
 from kafkalite.storage.index.reader_tables import ReaderTables
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import opener
 from kafkalite.system import disk, machine
 from kafkalite.system.locks import Locks
 from kafkalite.system.platform import native
@@ -213,7 +213,7 @@ def test_only_a_new_container_waits_for_a_suspended_writer(
     writer = fork(as_container, 1, append_without_announcing, place, signal.SIGSTOP)
     writer.wait_stopped()
     with monkeypatch.context() as patch:
-        patch.setattr(opening, "OPEN_TIMEOUT", 0.3)
+        patch.setattr(opener, "OPEN_TIMEOUT", 0.3)
         with pytest.raises(ChildFailedError, match=rf"StoreBusyError.*write lock .*{writer.pid}"):
             fork(as_container, 2, count, place).result()
 
@@ -259,7 +259,7 @@ def copy_slowly(store: Store, board: Board) -> None:
 def test_appends_wait_for_a_reader_only_while_its_container_is_paused(
     store: Store, fork: Fork, place: Path, board: Board, monkeypatch: pytest.MonkeyPatch, read: Any
 ) -> None:
-    monkeypatch.setattr(index, "MAX_HELD_BYTES", 1 << 20)
+    monkeypatch.setattr(database, "MAX_HELD_BYTES", 1 << 20)
     reader = start(fork, read, place, board)
     append(store, 300)
 
@@ -278,7 +278,7 @@ def test_appends_wait_for_a_reader_only_while_its_container_is_paused(
 def test_a_backup_that_began_before_the_first_container_is_not_stopped(
     fork: Fork, place: Path, board: Board, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(index, "MAX_HELD_BYTES", 1 << 20)
+    monkeypatch.setattr(database, "MAX_HELD_BYTES", 1 << 20)
     kafkalite.connect(place, durability="none").close()
     backup = start(fork, copy_slowly, place, board)
 
@@ -411,7 +411,7 @@ def test_leftovers_are_not_joined_while_a_process_has_the_file_open_with_others(
     fork: Fork, place: Path, board: Board, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A container that has mounted only the store's file shares nothing but its locks."""
-    monkeypatch.setattr(opening, "EXIT_SECONDS", 0)
+    monkeypatch.setattr(opener, "EXIT_SECONDS", 0)
     start(fork, count_later, place, board).kill()
 
     with disk.opened(resolve(place).file, write=True) as fd:

@@ -11,7 +11,7 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
 from kafkalite.errors import StoreBusyError
-from kafkalite.storage.index import index
+from kafkalite.storage.index import database
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import wakeup
 from tests.conftest import OpenStore
@@ -222,7 +222,7 @@ def test_killed_reader_grows_the_index_only_until_the_next_check(
 def test_appends_wait_for_a_stopped_reader_that_lets_the_index_grow_and_name_it(
     fork: Fork, board: Board, place: Path, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(index, "MAX_HELD_BYTES", 1 << 20)
+    monkeypatch.setattr(database, "MAX_HELD_BYTES", 1 << 20)
     store = open_store(place, durability="none")
     reader = fork(hold_a_snapshot, place, board)
     until(lambda: board[0] == 1, "the reader")

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite.storage import opening
+from kafkalite.storage.opening import rebuilding
 from tests.unit.storage.kit import values
 
 NAMES = [b"%d" % number for number in range(5)]
@@ -16,13 +16,13 @@ NAMES = [b"%d" % number for number in range(5)]
 def rebuilds(monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     """The places at which an index was built again."""
     paths: list[Path] = []
-    real = opening._rebuild
+    real = rebuilding.rebuild_index
 
     def spy(place: Any, *arguments: Any, **named: Any) -> Any:
         paths.append(place.path)
         return real(place, *arguments, **named)
 
-    monkeypatch.setattr(opening, "_rebuild", spy)
+    monkeypatch.setattr(rebuilding, "rebuild_index", spy)
     return paths
 
 

@@ -20,6 +20,7 @@ from kafkalite.errors import InterruptedCallError, KafkaliteError, OffsetConflic
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import checkpoint, index, key_index, ledger
+from kafkalite.storage.index.database import READER_CHECK_INTERVAL
 from kafkalite.storage.index.reader_tables import ReadTransaction
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import clock, disk, lifecycle, processes
@@ -95,7 +96,7 @@ def test_an_operation_is_done_before_any_python_code_can_be_interrupted(
     engine: Engine, topic: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine.committer, "_plan_maintenance", Mock(side_effect=KeyboardInterrupt))
-    operations = [kit.append(b"x") for _ in range(index.READER_CHECK_INTERVAL)]
+    operations = [kit.append(b"x") for _ in range(READER_CHECK_INTERVAL)]
     with accepted(commits=len(operations)):
         with pytest.raises(KeyboardInterrupt):
             list(map(engine.commit, operations))

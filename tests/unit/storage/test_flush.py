@@ -15,7 +15,7 @@ from kafkalite.storage import catalog_changes
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.flush import Flusher
 from kafkalite.storage.index import index
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.superblock import SuperblockState

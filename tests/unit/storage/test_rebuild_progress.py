@@ -10,8 +10,9 @@ import pytest
 import kafkalite
 from kafkalite.errors import StoreBusyError
 from kafkalite.runtime.log import _add_null_handler, log
-from kafkalite.storage import opening, recovery
+from kafkalite.storage import recovery
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import opener
 from kafkalite.system import clock, disk, locks
 from kafkalite.system.shared_page import SharedPage, read_rebuild_steps
 from tests.unit.storage.kit import abandon, marked_open, reboot, values
@@ -132,4 +133,4 @@ def test_opening_gives_up_on_a_rebuild_that_is_stuck(path: Path, monkeypatch: py
     with other_process_rebuilding(path, monkeypatch, is_stuck=True), pytest.raises(StoreBusyError):
         kafkalite.connect(path)
 
-    assert clock.monotonic() - started == pytest.approx(60 + opening.OPEN_TIMEOUT, abs=15)
+    assert clock.monotonic() - started == pytest.approx(60 + opener.OPEN_TIMEOUT, abs=15)

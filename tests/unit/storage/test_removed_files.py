@@ -10,8 +10,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import KafkaliteError, StoreFailedError, StoreGoneError
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import opener
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.kit.manual_clock import ManualClock
@@ -77,7 +77,7 @@ def test_a_removed_run_directory_is_named_and_loses_no_record(path: Path, open_s
     remove(place.run / part)
     store.topic("t").append(b"v")
     with pytest.raises(StoreFailedError, match=r"run, .* was removed.*reopen"):
-        opening.open_store(place, create=False, read_only=False)
+        opener.open_store(place, create=False, read_only=False)
     for join in (store.consumer_group, store.share_group) if part != "page" else ():
         with pytest.raises(StoreFailedError, match="was removed"), join("g", "t") as group:
             group.poll(timeout=0)

@@ -14,8 +14,8 @@ import kafkalite
 from kafkalite import Store, TopicPartition, aio
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreGoneError
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import marking
 from kafkalite.storage.withdrawal import withdraw
 from kafkalite.system import wakeup
 from kafkalite.tasks import Tasks
@@ -33,7 +33,7 @@ def path(tmp_path: Path) -> Path:
         for _ in range(3):
             prices.append(b"1", key=b"tea")
         store.admin.alter_offsets("billing", {TopicPartition("prices", 0): 0})
-    opening.adopt(resolve(tmp_path / "data"), 1)
+    marking.adopt(resolve(tmp_path / "data"), 1)
     return tmp_path / "data"
 
 

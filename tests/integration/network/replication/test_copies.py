@@ -26,6 +26,7 @@ from kafkalite.network.replication.status import request_status
 from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment
+from kafkalite.storage.opening import marking
 from kafkalite.system import disk
 from kafkalite.system.locks import SegmentLocks
 from tests.integration.network.replication.kit import Hosts, append, needs_etcd
@@ -118,7 +119,7 @@ def test_a_cluster_whose_replicas_are_all_damaged_keeps_committing(
 
 def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """While it reads its copy, the segment in which that ends becomes dead."""
-    adopt = opening.adopt
+    adopt = marking.adopt
     copies = []
 
     def adopt_late(*arguments: Any) -> None:
@@ -132,7 +133,7 @@ def test_a_new_replica_is_copied_once(healthy: Hosts, tmp_path: Path, monkeypatc
                     cleaner_of(engine_of(store)).clean(timeout=0.5)
         adopt(*arguments)
 
-    monkeypatch.setattr(opening, "adopt", adopt_late)
+    monkeypatch.setattr(marking, "adopt", adopt_late)
     replica_id = healthy.node("c").replica_id
     healthy.stop("c")
     shutil.rmtree(tmp_path / "c")
@@ -234,7 +235,7 @@ def test_a_host_that_cannot_take_its_copy_does_not_block_the_cleaner(
         return False
 
     adopt = Mock(side_effect=StoreFullError("the disk is full"))
-    monkeypatch.setattr(opening, "adopt", adopt)
+    monkeypatch.setattr(marking, "adopt", adopt)
     healthy.stop("c")
     shutil.rmtree(tmp_path / "c")
     healthy.start("c")
@@ -245,7 +246,7 @@ def test_a_host_that_cannot_take_its_copy_does_not_block_the_cleaner(
 def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
     healthy: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    adopt = opening.adopt
+    adopt = marking.adopt
     connect = leader._Peer._connect
     is_reading = threading.Event()
     may_continue = threading.Event()

@@ -12,7 +12,7 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.storage.index import index_map
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from tests.conftest import OpenStore
 from tests.kit.forks import until
 from tests.kit.growth import TINY

@@ -13,8 +13,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreLocationError
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import closing, opener
 from kafkalite.storage.repair.repair import exclusive_access
 from kafkalite.system import disk
 from kafkalite.system.platform import native
@@ -285,7 +285,7 @@ def race(first: Path, second: Path, step: int) -> list[bool]:
 
     def try_open(path: Path) -> None:
         try:
-            stack.callback(opening.close_unused, opening.open_store(resolve(path), create=True, read_only=False))
+            stack.callback(closing.close_unused, opener.open_store(resolve(path), create=True, read_only=False))
         except StoreLocationError:
             outcomes.append(False)
         else:

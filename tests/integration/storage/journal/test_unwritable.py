@@ -12,8 +12,8 @@ import lmdb
 import pytest
 
 import kafkalite
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import Place, resolve
+from kafkalite.storage.opening import opener
 from kafkalite.storage.repair.damaged_files import read_superblock
 from kafkalite.system import disk
 from tests.kit import procs
@@ -223,5 +223,5 @@ def test_lmdb_never_sees_a_lock_file_of_a_private_index(place: Place, monkeypatc
     state, _ = read_superblock(place)
     assert state is not None
     with disk.opened(place.file, write=False) as fd:
-        opening._private_index(place, fd, state).close()
+        opener._private_index(place, fd, state).close()
     assert seen[-1] is False

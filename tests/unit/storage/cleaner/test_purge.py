@@ -21,7 +21,7 @@ from kafkalite.storage.index import checkpoint
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import segment, upload_state
 from kafkalite.storage.journal.upload_state import UploadState
-from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk

@@ -13,11 +13,11 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
 from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.formats.records import control, native
-from kafkalite.storage import opening
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.copy import repartition as repartitioning
 from kafkalite.storage.index import index
+from kafkalite.storage.opening import opener
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.kit.lag import backlog
@@ -359,7 +359,7 @@ def test_invalid_arguments_an_open_store_and_a_replica_are_refused(site: Site, t
 def test_the_store_cannot_be_opened_during_a_repartition(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     def connect(*_: int) -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(opening, "OPEN_TIMEOUT", 0)
+            patch.setattr(opener, "OPEN_TIMEOUT", 0)
             with pytest.raises(errors.StoreBusyError):
                 kafkalite.connect(site.path)
 

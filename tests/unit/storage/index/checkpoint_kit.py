@@ -5,11 +5,12 @@ import pytest
 import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreBusyError
-from kafkalite.storage import opening, recovery
+from kafkalite.storage import recovery
 from kafkalite.storage.cleaner.cleaner import Cleaner
 from kafkalite.storage.index import checkpoint, index
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.superblock import Superblock
+from kafkalite.storage.opening import rebuilding
 from kafkalite.storage.repair.check import TABLE_NAMES
 from tests.kit.manual_clock import until
 from tests.unit.storage.kit import abandon, reboot
@@ -22,14 +23,14 @@ TABLES = TABLE_NAMES.keys() - {index.SEGMENTS}
 def recoveries(monkeypatch: pytest.MonkeyPatch) -> Recoveries:
     """For each completed recovery, whether it resumed from a checkpoint. This also simulates a reboot."""
     outcomes: Recoveries = []
-    go_on = opening._resume_from_checkpoint
+    go_on = rebuilding._resume_from_checkpoint
 
     def watch(*given: object, is_copy: bool) -> Superblock | None:
         recovered = go_on(*given, is_copy=is_copy)  # type: ignore[arg-type]
         outcomes.append(recovered is not None)
         return recovered
 
-    monkeypatch.setattr(opening, "_resume_from_checkpoint", watch)
+    monkeypatch.setattr(rebuilding, "_resume_from_checkpoint", watch)
     monkeypatch.setattr(segment, "FIRST_SIZE", 8192)
     monkeypatch.setattr(Cleaner, "_run_once", lambda _: False)  # nothing is cleaned in the background, unseen
     return outcomes

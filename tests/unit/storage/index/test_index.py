@@ -15,7 +15,8 @@ import kafkalite
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.index import index
-from kafkalite.storage.index.index import BatchRow, Index, Positions, ProducerState
+from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.system import disk
 
 NEIGHBORS = (15, 17)

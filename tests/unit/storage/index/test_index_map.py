@@ -14,11 +14,11 @@ import kafkalite
 from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError
-from kafkalite.storage import opening
 from kafkalite.storage.copy.backup import superblock_of
 from kafkalite.storage.index import checkpoint, index, index_map
-from kafkalite.storage.index.index import Index
+from kafkalite.storage.index.database import Index
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import rebuilding
 from kafkalite.storage.rebuild_progress import RebuildProgress
 from kafkalite.storage.space import Space
 from kafkalite.system import disk
@@ -240,7 +240,7 @@ def test_a_restored_checkpoint_grows(path: Path) -> None:
         topic.append_many(KEYS[1:], keys=KEYS[1:])
         block = superblock_of(engine)
     place = resolve(path)
-    assert opening._resume_from_checkpoint(place, block, RebuildProgress(path, "of a test")) is not None
+    assert rebuilding._resume_from_checkpoint(place, block, RebuildProgress(path, "of a test")) is not None
     with contextlib.closing(Index(place.new_index)) as built, built.reading, built.snapshot() as transaction:
         assert len(list(index.rows(transaction, index.KEYS))) == len(KEYS)
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import trusting
 from kafkalite.system import disk
 from tests.unit.storage.index.checkpoint_kit import take
 from tests.unit.storage.kit import state_of
@@ -21,7 +21,7 @@ KEYS = [b"%200d" % number for number in range(1000)]
 @pytest.fixture(params=[-1, 64 << 20], ids=["unbounded", "bounded"])
 def index_path(request: pytest.FixtureRequest, path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Provide a closed store whose index is too large for a digest of its contents, and return that index."""
-    monkeypatch.setattr(opening, "MAX_DIGESTED_BYTES", 100_000)
+    monkeypatch.setattr(trusting, "MAX_DIGESTED_BYTES", 100_000)
     with kafkalite.connect(path, max_store_bytes=request.param) as store:
         store.topic("t", key_index=True).append_many([b"v"] * len(KEYS), keys=KEYS)
     return resolve(path).index

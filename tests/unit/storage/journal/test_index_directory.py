@@ -8,8 +8,8 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreLocationError, StoreVersionError
-from kafkalite.storage import opening
 from kafkalite.storage.journal.place import resolve
+from kafkalite.storage.opening import opener, trusting
 from tests.unit.storage.index.checkpoint_kit import take
 from tests.unit.storage.kit import abandon, values
 
@@ -148,14 +148,14 @@ def test_a_process_with_the_old_layout_is_named(shop: Path) -> None:
         place.index_directory.write_bytes(b"the old index")
 
         with pytest.raises(StoreVersionError, match="earlier release"):
-            opening.open_store(place, create=False, read_only=False)
+            opener.open_store(place, create=False, read_only=False)
 
 
 @pytest.mark.needs("movable")
 def test_closing_survives_an_index_that_is_deleted_at_the_last_moment(
     shop: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    digest = opening._durable_digest
+    digest = trusting.durable_digest
 
     def delete_and_digest(index: Path) -> int:
         shutil.rmtree(index.parent)
@@ -163,7 +163,7 @@ def test_closing_survives_an_index_that_is_deleted_at_the_last_moment(
 
     with monkeypatch.context() as patches, kafkalite.connect(shop) as store:
         store.topic("t").append(b"pot")
-        patches.setattr(opening, "_durable_digest", delete_and_digest)
+        patches.setattr(trusting, "durable_digest", delete_and_digest)
 
     with kafkalite.connect(shop) as reopened:
         assert values(reopened) == [b"tea", b"pot"]

@@ -9,9 +9,9 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreBusyError, StoreExistsError, StorePermissionError
-from kafkalite.storage import opening
 from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
+from kafkalite.storage.opening import finding
 from kafkalite.system import disk
 from kafkalite.system.locks import ProcessLock
 from tests.unit.storage.journal.replacement_kit import kill, killed, make, read, replace
@@ -80,14 +80,14 @@ def test_others_wait_while_the_stores_own_locks_are_released(place: Place, step:
 def test_replacement_that_starts_during_connect(
     place: Place, monkeypatch: pytest.MonkeyPatch, step: str | None
 ) -> None:
-    open_file = opening._open_file
+    open_file = finding._open_file
 
     def overtaken(place: Place, **options: bool) -> int:
-        monkeypatch.setattr(opening, "_open_file", open_file)
+        monkeypatch.setattr(finding, "_open_file", open_file)
         killed(place, step) if step else replace(place)
         return open_file(place, **options)
 
-    monkeypatch.setattr(opening, "_open_file", overtaken)
+    monkeypatch.setattr(finding, "_open_file", overtaken)
     assert read(place.path) == [b"old" if step == "rename s.db" else b"new"]
     assert not place.intent.exists()
 

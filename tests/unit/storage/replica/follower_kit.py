@@ -12,7 +12,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import OutcomeUnknownError
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal.segment import JournalEnd
-from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 
 PIECE = 10_000

@@ -18,7 +18,7 @@ from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.cleaner.segment_space import _copy_live_batches
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal import segment
-from kafkalite.storage.opening import new_replica_id
+from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
