@@ -6,7 +6,10 @@ Modules:
     index/            the LMDB tables that are derived from the journal
     engine            one open store in one process; the entry point for other packages
 
-    commit            appends operations, which is the only way to write
+    commit            queues and appends operations, which is the only way to write
+    commit_group      builds and writes what one transaction appends
+    tail              what a process remembers between its commits
+    operations        the kinds of operations that the store itself commits
     preconditions     checks an operation's expectations
     append_rules      the topic settings that restrict an append
     prepared          decodes what a commit needs before it takes WRITE

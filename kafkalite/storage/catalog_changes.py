@@ -17,9 +17,9 @@ from kafkalite.backend.operation import Append, Priority
 from kafkalite.backend.topic_state import TopicState, check_name
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.storage import catalog
-from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
+from kafkalite.storage.operations import Decide
 from kafkalite.storage.snapshot import Change, Snapshot, WritableSnapshot
 from kafkalite.system.shared_page import ARMED_MASK
 

@@ -17,8 +17,8 @@ from kafkalite.backend.operation import Priority
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
 from kafkalite.runtime.log import Outage
 from kafkalite.storage import delayed
-from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import Engine
+from kafkalite.storage.operations import InternalWrite
 from kafkalite.system import background, clock, lifecycle
 from kafkalite.system.clock import Deadline
 

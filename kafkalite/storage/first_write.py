@@ -25,7 +25,7 @@ import lmdb
 
 from kafkalite.errors import StoreGoneError
 from kafkalite.storage import recovery
-from kafkalite.storage.commit import segment_row
+from kafkalite.storage.commit_group import segment_row
 from kafkalite.storage.index import index
 from kafkalite.storage.journal import mounts, superblock
 from kafkalite.storage.journal.place import Place

@@ -48,7 +48,7 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.envelope import HEADER_SIZE, Envelope, SealedBatch, sealed
 from kafkalite.storage import internal_logs, validation
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.commit import segment_row
+from kafkalite.storage.commit_group import segment_row
 from kafkalite.storage.index import checkpoint, index, key_index, key_recovery, ledger, replacements, secondary
 from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState

@@ -42,9 +42,9 @@ from kafkalite.local.share_groups.state_machine import MAX_OFFSET, Acquired, Acq
 from kafkalite.model import TopicPartition
 from kafkalite.runtime.log import plural, rarely
 from kafkalite.storage import group_config
-from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal_logs import SHARE_LOG
+from kafkalite.storage.operations import InternalWrite
 from kafkalite.storage.prepared import prepare_all, stored_bytes
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.system import clock

@@ -24,10 +24,10 @@ from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups.state_machine import Postponed, Resume
 from kafkalite.storage import delayed
-from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.delayed import RETRY
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import DELAYED_LOG, KeyedRecord
+from kafkalite.storage.operations import InternalWrite
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 

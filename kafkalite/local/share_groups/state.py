@@ -85,9 +85,9 @@ from kafkalite.local.share_groups.state_machine import (
 )
 from kafkalite.storage import delayed, group_config, internal_logs
 from kafkalite.storage.changes import PendingLogs
-from kafkalite.storage.commit import Decide
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, SHARE_LOG
+from kafkalite.storage.operations import Decide
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import find_record
 from kafkalite.system import clock, disk, machine

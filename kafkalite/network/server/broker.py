@@ -164,7 +164,7 @@ class Broker:
 
     def can_append_now(self) -> bool:
         """Return whether the event loop may try an append itself: it needs no flush, and overtakes no other batch."""
-        needs_no_flush = self.cluster is None and self.engine.committer.publishes_at_once
+        needs_no_flush = self.cluster is None and self.engine.committer.tail.publishes_at_once
         return needs_no_flush and self.produce_queue.is_idle and self.can_read()
 
     async def until_readable(self) -> None:

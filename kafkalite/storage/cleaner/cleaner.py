@@ -73,10 +73,10 @@ from kafkalite.storage.cleaner import changed_logs, compaction, merging, publish
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
 from kafkalite.storage.cleaner.segment_space import end_drained_segment, free_segments, merge_segments, squeeze_segments
-from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger
 from kafkalite.storage.journal.segment import FIRST_SIZE
+from kafkalite.storage.operations import InternalWrite
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.space import CHECKPOINT
 from kafkalite.system import background, clock, lifecycle

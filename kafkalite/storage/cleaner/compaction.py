@@ -3,9 +3,9 @@
 A log is read twice. The first pass begins where the last compaction ended: `KeyOffsetMap` learns the offset of each
 key's latest record. The second pass begins at the log's start. It drops superseded records, and joins what is left of
 consecutive batches into one copy. The copy is appended at the journal's end, and replaces the batches that it was made
-of, with their offsets (`storage.commit.Relocation`). So offsets have no gaps, the log's end stays, and a reader finds
-either the batches or their copy. Copies are made in log order. So the latest record of each key exists wherever the
-cleaner is stopped.
+of, with their offsets (`storage.operations.Relocation`). So offsets have no gaps, the log's end stays, and a reader
+finds either the batches or their copy. Copies are made in log order. So the latest record of each key exists wherever
+the cleaner is stopped.
 
 tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
                 in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
@@ -64,11 +64,11 @@ from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.split import LOOKUP_BATCH_BYTES
 from kafkalite.storage.cleaner import published, retention
 from kafkalite.storage.cleaner.timestamps import of_records
-from kafkalite.storage.commit import Copy, Relocation, SplittableRelocation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger, replacements
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment
+from kafkalite.storage.operations import Copy, Relocation, SplittableRelocation
 from kafkalite.system import clock
 
 KEYS_BYTES: Final = 128 * MIB

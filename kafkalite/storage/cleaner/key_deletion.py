@@ -26,11 +26,11 @@ from kafkalite.storage import delayed
 from kafkalite.storage.cleaner import merging, published
 from kafkalite.storage.cleaner.compaction import COPY_BYTES, RetainedBatch, compacted, size_of
 from kafkalite.storage.cleaner.scheduler import cleaner_of
-from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.internal_logs import DELAYED_LOG
+from kafkalite.storage.operations import Copy, Relocation
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline

@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 from kafkalite.backend.operation import Append, Priority
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.storage import catalog
-from kafkalite.storage.commit import Trim
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
+from kafkalite.storage.operations import Trim
 from kafkalite.storage.snapshot import Snapshot
 
 

@@ -41,10 +41,10 @@ from kafkalite.storage.cleaner.compaction import (
     RetainedBatch,
     size_of,
 )
-from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.operations import Copy, Relocation
 from kafkalite.system import clock
 
 SMALL_BYTES: Final = 4 * KIB

@@ -40,7 +40,6 @@ from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import catalog
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, compaction, published, segment_space
-from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.copy.backup import remove_staging
 from kafkalite.storage.copy.retained import SegmentToCopy, current_parts
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -48,6 +47,7 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.journal import frame, segment, upload_state
 from kafkalite.storage.journal.place import Place
+from kafkalite.storage.operations import Copy, Relocation
 from kafkalite.system import clock, disk, scratch
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import MAX_SLEEP

@@ -52,7 +52,6 @@ from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.cleaner import changed_logs, merging, published
 from kafkalite.storage.cleaner.log_start import remove_before
-from kafkalite.storage.commit import Copy, Relocation, Rewrite
 from kafkalite.storage.copy.retained import freeing
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger, secondary
@@ -61,6 +60,7 @@ from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import padded_size
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.segment import Header
+from kafkalite.storage.operations import Copy, Relocation, Rewrite
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk
 from kafkalite.system.locks import give_way

@@ -23,10 +23,10 @@ from kafkalite.formats.records.envelope import MAGIC_NATIVE, parse
 from kafkalite.formats.records.split import may_be_large, split_for_lookups
 from kafkalite.runtime.noop import never
 from kafkalite.storage.cleaner import published
-from kafkalite.storage.commit import Copy, Relocation
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.operations import Copy, Relocation
 
 
 def is_due(transaction: lmdb.Transaction, log_id: int, topic: TopicState) -> bool:

@@ -72,7 +72,6 @@ from kafkalite.storage import catalog, catalog_changes, delayed, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.cleaner import published, segment_space
 from kafkalite.storage.cleaner.scheduler import cleaner_of
-from kafkalite.storage.commit import InternalWrite
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import key_index, ledger
 from kafkalite.storage.index.index import BatchRow
@@ -87,6 +86,7 @@ from kafkalite.storage.internal_logs import (
 from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.opening import closing, opener
+from kafkalite.storage.operations import InternalWrite
 from kafkalite.storage.repair import repair
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import records_of_kind

@@ -100,9 +100,9 @@ def is_due(environment: Index, place: Place) -> bool:
     return growth >= max(MIN_GROWTH, index_bytes)
 
 
-def needs_check(work_before: int, work: int) -> bool:
-    """Return whether to call `is_due` after a commit that has raised `Positions.work` like this."""
-    return work // CHECK_WORK != work_before // CHECK_WORK
+def next_check(work: int) -> int:
+    """Return the `Positions.work` at which a commit calls `is_due` next, when it is `work` now."""
+    return (work // CHECK_WORK + 1) * CHECK_WORK
 
 
 def work_of_copy(replaced_batches: int, dropped_records: int) -> int:

@@ -20,13 +20,13 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.storage import catalog_changes
-from kafkalite.storage.commit import NeedsSpace
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.index.index import ProducerState
 from kafkalite.storage.index.producers import SEQUENCE_LIMIT, duplicate_offset, next_state
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.frame import HEADER_SIZE
+from kafkalite.storage.operations import NeedsSpace
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import disk, locks
 from kafkalite.system.clock import Deadline

@@ -120,7 +120,7 @@ async def commit(request: CommitRequest, call: Call) -> CommitResponse:
 
     # The committer's settings are those of its last commit. Reading the current ones takes a thread.
     if commits:
-        settings = broker.engine.committer.settings
+        settings = broker.engine.committer.tail.settings
     else:
         settings = await call.run(broker.engine.settings)
     return CommitResponse(

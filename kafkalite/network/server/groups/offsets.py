@@ -88,7 +88,7 @@ def commit(
 
 def _renewal_ms(engine: Engine) -> int:
     """Return the age at which an unchanged offset is written again."""
-    retention_minutes: int = engine.committer.settings["offsets_retention_minutes"]
+    retention_minutes: int = engine.committer.tail.settings["offsets_retention_minutes"]
     if retention_minutes < 0:
         return MAX_RENEWAL_MS
     return min(MAX_RENEWAL_MS, retention_minutes * 60)  # a thousandth of the retention
