@@ -39,7 +39,6 @@ import hypothesis
 import pytest
 
 import kafkalite
-from kafkalite import accelerator
 from kafkalite.errors import ClosedError
 from kafkalite.formats.records import runs
 from kafkalite.reports import CheckReport
@@ -120,7 +119,6 @@ class Capability(NamedTuple):
 
 
 CAPABILITIES = {
-    "accelerator": Capability("the C module", lambda: accelerator.is_enabled),
     "fork": Capability("fork", lambda: hasattr(os, "fork")),
     "signals": Capability("POSIX signals", lambda: hasattr(signal, "SIGSTOP")),
     "modes": Capability("file owners and modes", lambda: hasattr(os, "geteuid")),
@@ -378,8 +376,6 @@ def refuse_data_skip(config: pytest.Config, report: Any) -> Any:
 
 def require(*tools: str) -> None:
     """Skip a test that needs what the machine lacks. In CI on Linux, fail it instead."""
-    if "accelerator" in tools and os.environ.get("KAFKALITE_PURE_PYTHON") == "1":
-        pytest.skip("this run is without the C module")
     must_run = os.environ.get("CI") == "true" and native.NAME == "Linux"
 
     # Capabilities come first, because the check for a tool may rely on one: `has("root")` calls `os.geteuid`.
@@ -410,7 +406,7 @@ def seed(request: pytest.FixtureRequest) -> int:
 
 def replay_command(config: pytest.Config, test_id: str) -> str:
     """Return the shell command that runs one case with the settings of this run."""
-    variables = (SEED_VARIABLE, budget.FACTOR_VARIABLE, "KAFKALITE_PURE_PYTHON")
+    variables = (SEED_VARIABLE, budget.FACTOR_VARIABLE)
     assignments = [f"{name}={os.environ[name]}" for name in variables if name in os.environ]
 
     options = [f"--{name}" for name in ("full", "release") if config.getoption(name)]

@@ -3,7 +3,6 @@
 A real cleaner cannot commit during a snapshot of the same process, and would change the sizes that tests assert. So
 the index returns *former* positions instead, which are negative. A read there finds a missing segment, a hole or
 other bytes, in turn. After N such reads, the thread's lookups return real positions, until it has read one.
-The accelerator keeps the positions of a key's records to itself, so it gets such bytes at the real position.
 """
 
 import contextlib
@@ -16,7 +15,6 @@ from typing import Any
 
 import pytest
 
-from kafkalite import accelerator
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
@@ -82,17 +80,6 @@ class MovingBatches:
         patch.setattr(Engine, "read", lambda engine, *args: real_read(engine, look_up, *args))
         patch.setattr(index, "batch_row", lambda *args: former_row(real_batch_row(*args)))
 
-        if accelerator.is_enabled:
-            real_find_batches = accelerator.c.find_batches
-
-            def find_batches(*args: Any) -> Any:
-                rows = real_find_batches(*args)
-                if not rows:
-                    return rows
-                return [former_row(row) for row in rows]
-
-            patch.setattr(accelerator.c, "find_batches", find_batches)
-
     def _patch_reads(self, patch: pytest.MonkeyPatch, thread: _Thread) -> None:
         """Make the journal fail at former positions."""
         real_read = Journal.read
@@ -112,14 +99,10 @@ class MovingBatches:
             return b"x" * length
 
         def read_isolated(journal: Journal, position: int, length: int) -> bytes:
-            # C code has no frame, so the caller appears to be the function that called the accelerator.
-            is_accelerated = sys._getframe(1).f_code.co_name in ("try_lookup", "_history_in_c")
-            if position < 0 or (is_accelerated and thread.failures < self._moves):
-                return read(journal, -1, length)
+            if position < 0:
+                return read(journal, position, length)
             thread.failures = 0
-            data = real_read_isolated(journal, position, length)
-            journal._lookup_files.clear()  # The accelerator would read an open segment by itself.
-            return data
+            return real_read_isolated(journal, position, length)
 
         patch.setattr(Journal, "read_isolated", read_isolated)
         patch.setattr(Journal, "read", read)
