@@ -91,7 +91,7 @@ def try_install(requirements: "list[str]", *, is_pinned: bool) -> bool:
 def install(command: str) -> None:
     """Install what a command needs, with the pinned versions if possible."""
     requirements, _ = COMMANDS[command]
-    sources = [ROOT / "pyproject.toml", ROOT / CONSTRAINTS, *sorted(ROOT.glob("kafkalite/accelerator/*.[ch]"))]
+    sources = [ROOT / "pyproject.toml", ROOT / CONSTRAINTS]
     inputs = [os.fsencode(ROOT), *map(str.encode, requirements), *map(Path.read_bytes, sources)]
     digest = hashlib.sha256(b"".join(inputs)).hexdigest()
     stamp = VENV / f"installed-{command}"
@@ -110,15 +110,9 @@ def install(command: str) -> None:
     if not is_installed:
         sys.exit(
             "The installation failed. If a download failed, check the network and proxy settings. "
-            f"If a package could not be built, {COMPILER_ADVICE}."
+            f"If a dependency could not be built, {COMPILER_ADVICE}."
         )
     stamp.write_text(digest)
-
-    if not can_run("import kafkalite.accelerator._c"):
-        print(
-            "\nThe optional C module was not built. Everything works without it, but single calls are slower.\n"
-            f"To build it, {COMPILER_ADVICE}, delete .venv, and run this command again."
-        )
 
 
 def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets as far as the version check

@@ -75,13 +75,13 @@ python_of_version() {
 }
 
 # Usage: copy_checkout DIRECTORY PYTHON REQUIREMENT...
-# Copies the checkout's sources, and installs the requirements in the copy's `.venv`. An installation builds the
-# C module in place, so another Python must not install the checkout itself.
+# Copies the checkout's sources, and installs the requirements in the copy's `.venv`. An editable installation writes
+# its metadata into the sources, which the checkout's own environment uses.
 copy_checkout() {
     local copy=$1 interpreter=$2
     shift 2
     mkdir -p "$copy"
-    tar -c --exclude=./.git --exclude={.venv,build,__pycache__,'*.so','*.egg-info','.*_cache'} . |
+    tar -c --exclude=./.git --exclude={.venv,build,__pycache__,'*.egg-info','.*_cache'} . |
         tar -x -C "$copy" || return
     .venv/bin/uv venv -q -p "$interpreter" "$copy/.venv" || return
     install --directory "$copy" -p .venv "$@"

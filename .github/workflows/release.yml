@@ -29,7 +29,7 @@ jobs:
             exit 1
           fi
 
-  sdist:
+  distributions:
     needs: version
     outputs:
       artifact: ${{ steps.upload.outputs.artifact-id }}
@@ -42,23 +42,18 @@ jobs:
           repository=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
           sed -E -i -e "s@\]\(([^):]+\.(png|svg))\)@]($repository/raw/$GITHUB_SHA/\1)@g" \
             -e "s@\]\(([^):#][^):]*)\)@]($repository/blob/$GITHUB_SHA/\1)@g" README.md
-      - run: pipx run build==1.6.1 --sdist
+      - run: pipx run build==1.6.1 # the sdist, and from it the wheel
       - run: pipx run twine==7.0.0 check --strict dist/*
       - run: python3 .ci/check-dist dist/*.tar.gz
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         id: upload
         with:
-          name: dist-source
-          path: dist/*.tar.gz
+          name: dist
+          path: dist/*
           if-no-files-found: error
 
-  wheels:
-    needs: sdist
-    outputs: # an empty value does not replace that of another job in the matrix
-      ubuntu-latest: ${{ matrix.os == 'ubuntu-latest' && steps.upload.outputs.artifact-id || '' }}
-      ubuntu-24-04-arm: ${{ matrix.os == 'ubuntu-24.04-arm' && steps.upload.outputs.artifact-id || '' }}
-      macos-latest: ${{ matrix.os == 'macos-latest' && steps.upload.outputs.artifact-id || '' }}
-      windows-latest: ${{ matrix.os == 'windows-latest' && steps.upload.outputs.artifact-id || '' }}
+  platforms:
+    needs: distributions
     strategy:
       fail-fast: false
       matrix:
@@ -69,24 +64,12 @@ jobs:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
       - uses: actions/setup-python@ece7cb06caefa5fff74198d8649806c4678c61a1 # v6.3.0
         with:
-          python-version: "3.13" # the wheels are built with 3.11, so this also tests the limited API
+          python-version: "3.13"
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
-          artifact-ids: ${{ needs.sdist.outputs.artifact }}
-          path: sdist
-      - run: pipx run cibuildwheel==4.4.0 --output-dir dist sdist/*.tar.gz
-      - name: Test the wheels
-        # This runner cannot install the wheel for musl. cibuildwheel has opened a store with it.
-        run: |
-          for wheel in dist/*.whl; do
-            [[ $wheel == *musllinux* ]] || python .ci/check-dist "$wheel"
-          done
-      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
-        id: upload
-        with:
-          name: dist-${{ matrix.os }}
-          path: dist/*.whl
-          if-no-files-found: error
+          artifact-ids: ${{ needs.distributions.outputs.artifact }}
+          path: dist
+      - run: python .ci/check-dist dist/*.whl
 
   image:
     needs: version
@@ -133,7 +116,7 @@ jobs:
   # The other two publishing jobs need this one, so nothing is published unless every build has passed.
   publish-package:
     if: github.event_name == 'push'
-    needs: [sdist, wheels, image, docs]
+    needs: [distributions, platforms, image, docs]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     environment: pypi
@@ -143,16 +126,10 @@ jobs:
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           # Any job can upload or replace an artifact with a given name, but not one with a given id.
-          artifact-ids: >-
-            ${{ needs.sdist.outputs.artifact }},
-            ${{ needs.wheels.outputs.ubuntu-latest }},
-            ${{ needs.wheels.outputs.ubuntu-24-04-arm }},
-            ${{ needs.wheels.outputs.macos-latest }},
-            ${{ needs.wheels.outputs.windows-latest }}
-          merge-multiple: true
+          artifact-ids: ${{ needs.distributions.outputs.artifact }}
           path: dist
-      - name: Every platform has a distribution # the download only warns of a missing artifact
-        run: ls dist/*.tar.gz dist/*manylinux*x86_64.whl dist/*manylinux*aarch64.whl dist/*macosx*.whl dist/*win_amd64.whl
+      - name: Both distributions are present # the download only warns of a missing artifact
+        run: ls dist/*.tar.gz dist/*-py3-none-any.whl
       - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
 
   publish-image:

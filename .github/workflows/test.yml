@@ -73,20 +73,14 @@ jobs:
       - name: Import rules, public names, packaging and the documentation's examples
         run: .venv/bin/python -m pytest -q -n auto --any-cost --dist loadgroup tests/project
 
-  wheels:
-    strategy:
-      fail-fast: false
-      matrix:
-        os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, windows-latest]
-    runs-on: ${{ matrix.os }}
-    timeout-minutes: 30
+  distributions:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
-      - run: pipx run cibuildwheel==4.4.0 --output-dir dist
-      - if: matrix.os == 'ubuntu-latest'
-        run: pipx run build==1.6.1 --sdist
+      - run: pipx run build==1.6.1
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
-          name: dist-${{ matrix.os }}
+          name: dist
           path: dist/*
           if-no-files-found: error

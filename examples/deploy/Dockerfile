@@ -1,9 +1,8 @@
 # From the root of a checkout: docker build -f examples/deploy/Dockerfile --target server -t kafkalite .
 
-# The full image has a C compiler, for the accelerator.
-FROM python:3.13 AS build
+FROM python:3.13-slim AS build
 WORKDIR /src
-COPY pyproject.toml setup.py README.md LICENSE ./
+COPY pyproject.toml README.md LICENSE ./
 COPY kafkalite kafkalite
 RUN python -m venv /opt/kafkalite \
     && /opt/kafkalite/bin/pip install --no-cache-dir '.[cli,wire,kafka,metrics,backup]'

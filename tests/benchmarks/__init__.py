@@ -3,7 +3,7 @@
 - `overview`: the README's table, in one run with SQLite, Redis and huey, whose programs are in `overview_systems`
 - `peers`: SQLite, LMDB, persist-queue, Redis Streams and the bare machine, each used as its documentation recommends
 - `experiments`: what is measured, and how
-- `calls`: single appends and lookups compared with SQLite, with and without the C module
+- `calls`: single appends and lookups compared with SQLite
 - `events`: an event store of a million events, compared with SQLite
 - `large`: the import, lookups and recovery of twenty million events, compared with SQLite
 - `jobs`: worker pools, compared with huey and Celery, which `queues` sets up

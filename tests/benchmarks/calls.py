@@ -1,7 +1,7 @@
-"""`python -m tests.benchmarks.calls flights.csv.zip`: single calls beside SQLite, with and without the C module.
+"""`python -m tests.benchmarks.calls flights.csv.zip`: single calls beside SQLite.
 
-Each version runs in a process of its own, where it takes short turns with SQLite. With `--slow-flush`, a preloaded
-library adds 1 ms to every flush of every peer instead; that needs Linux and a C compiler.
+kafkalite takes short turns with SQLite, in a process of their own. With `--slow-flush`, a preloaded library adds 1 ms
+to every flush of every peer instead; that needs Linux and a C compiler.
 """
 
 import argparse
@@ -26,7 +26,6 @@ from typing import Any, Final
 
 import kafkalite
 from examples.flights.flights import read_flights
-from kafkalite import accelerator
 from tests.benchmarks import events, report
 from tests.benchmarks.experiments import PROJECT, VALUE, Effort, append_from_processes, in_turns, seconds_of
 from tests.benchmarks.peers import Kafkalite, Lmdb, Machine, Peer, Redis, Sqlite
@@ -183,10 +182,6 @@ def measure(folder: Path, options: argparse.Namespace) -> Rows:
         yield f"{number} processes append, flushed", writers(folder, count, (Kafkalite, Sqlite), number)
     yield from reads(folder, count, options.flights)
     yield "spread", spread(folder, count)
-    yield (
-        "counts",
-        list(map(sum, zip(*accelerator.c.counts().values(), strict=True))) if accelerator.is_enabled else [0, 0],
-    )
 
 
 def slow_peers() -> list[type[Peer]]:
@@ -199,18 +194,18 @@ def in_child(arguments: Sequence[str], **environment: str) -> Any:
 
 
 def compare(arguments: Sequence[str]) -> Outcome:
-    accelerated = in_child(arguments)
-    python = in_child(arguments, KAFKALITE_PURE_PYTHON="1")
-    (flush,), disk, (single, many), counts = map(accelerated.pop, ("flush", "disk", "spread", "counts"))
-    lines = [["µs per record", "kafkalite", "SQLite", "SQLite / kafkalite", "without C", "SQLite / without C"]]
-    for name, (own, theirs) in accelerated.items():
-        measurements = own, theirs, theirs / own, python[name][0], python[name][1] / python[name][0]
-        lines.append([name, *map(report.number, measurements)])
+    results = in_child(arguments)
+    (flush,) = results.pop("flush")
+    disk = results.pop("disk")
+    single, many = results.pop("spread")
+
+    lines = [["µs per record", "kafkalite", "SQLite", "SQLite / kafkalite"]]
+    for name, (own, theirs) in results.items():
+        lines.append([name, *map(report.number, (own, theirs, theirs / own))])
     return Outcome(
         lines,
         f"A bare write and flush took {flush:,.0f} µs. After `vacuum`, the store took {disk[0] / disk[1]:.2f} of "
-        f"SQLite's disk space. Appends to 2,000 partitions ran at {single / many:.2f} of the rate into one. C accepted "
-        f"{counts[0]:,} calls, and declined {counts[1]:,}.",
+        f"SQLite's disk space. Appends to 2,000 partitions ran at {single / many:.2f} of the rate into one.",
     )
 
 

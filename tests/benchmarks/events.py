@@ -32,7 +32,6 @@ from eventsourcing.domain import Aggregate, event
 
 import kafkalite
 from examples.flights.flights import HEADER, Flight, read_flights
-from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from tests.benchmarks import report
 
@@ -82,7 +81,7 @@ class Outcome:
     def notes(self) -> Iterator[str]:
         yield (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
-            f"Python {platform.python_version()}; kafkalite {kafkalite.__version__} ({accelerator.description}), "
+            f"Python {platform.python_version()}; kafkalite {kafkalite.__version__}, "
             f"SQLite {sqlite3.sqlite_version}, eventsourcing {version('eventsourcing')}. {self.description}"
         )
 

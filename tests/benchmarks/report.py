@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from kafkalite import accelerator
 from kafkalite.system import disk
 from tests.benchmarks.experiments import Effort, Row
 from tests.benchmarks.peers import PEERS, Kafkalite, Machine, Peer
@@ -68,8 +67,7 @@ class Conditions:
 
     def describe(self, peer_versions: Sequence[str]) -> str:
         """Return a sentence with the date, the machine, the file system and the versions."""
-        build = "with the C accelerator" if accelerator.is_enabled else "without the C accelerator"
-        versions = ", ".join([f"kafkalite {Kafkalite.version()} {build}", *peer_versions])
+        versions = ", ".join([f"kafkalite {Kafkalite.version()}", *peer_versions])
         return (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
             f"{self.file_system}, Python {platform.python_version()}; {versions}."

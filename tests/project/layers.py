@@ -26,7 +26,7 @@ from typing import Final
 PACKAGE: Final = "kafkalite"
 
 LAYERS: Final = (
-    "accelerator errors version",
+    "errors version",
     "model stats runtime",
     "config",
     "formats",
@@ -172,7 +172,6 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "system.scratch": "lists and locks its directories",
         "system.barrier": "the kind of processor",
         "tasks.reloading": "marks its child",
-        "accelerator": "reads KAFKALITE_PURE_PYTHON",
         "system.disk": "files, maps and locks for all other modules",
         "system.descriptors": "keeps files away from descriptors 0 to 2",
         "system.platform": "the type of a file's status",
@@ -470,7 +469,7 @@ class _Checker:
         package = package_of(module)
         other = package_of(target)
         if package == other:
-            if target != module and (is_loaded or package not in MUTUAL_TYPES):  # a C module counts as its package
+            if target != module and (is_loaded or package not in MUTUAL_TYPES):
                 self.imports[module].add(target)
             return None
 

@@ -78,7 +78,7 @@ def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture
     assert calls.main(["--events", "1000", "--directory", str(tmp_path)]) == 0
     shown = capsys.readouterr().out
     assert [
-        row for row in ("conditional append", "16 processes", "replay, merged", "without C") if row not in shown
+        row for row in ("conditional append", "16 processes", "replay, merged") if row not in shown
     ] == []
 
 

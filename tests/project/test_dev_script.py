@@ -103,15 +103,14 @@ def test_it_installs_the_pins_or_says_that_it_continues_without_them(checkout: P
 
 
 @pytest.mark.full
-def test_without_a_compiler_it_gives_advice_and_runs_the_demo(checkout: Path) -> None:
-    for name in "pyproject.toml", "setup.py", "README.md", "LICENSE":
+def test_without_a_compiler_it_runs_the_demo(checkout: Path) -> None:
+    for name in "pyproject.toml", "README.md", "LICENSE":
         shutil.copy(ROOT / name, checkout)
     for name in "kafkalite", "examples/flights":
-        shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("*.so", "__pycache__"))
+        shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("__pycache__"))
     done = dev(checkout, "demo", "--limit", "1500", CC="no-such-compiler")
     assert done.returncode == 0, done.stderr
     assert "lmdb" in done.stdout + done.stderr
-    assert "optional C module" in done.stdout
     assert "Done in" in done.stdout
 
     (checkout.parent / "examples.py").touch()  # the user's own module must not hide the demo

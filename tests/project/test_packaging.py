@@ -34,7 +34,7 @@ SDIST_CONTENTS = {
     ".github",
     *("kafkalite", "docs", "examples", "tests", ".ci"),
     *("CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md", "SECURITY.md"),
-    *(".gitignore", "MANIFEST.in", "dev.py", "pyproject.toml", "setup.py", "zensical.toml"),
+    *(".gitignore", "MANIFEST.in", "dev.py", "pyproject.toml", "zensical.toml"),
     *("PKG-INFO", "kafkalite.egg-info", "setup.cfg"),  # setuptools adds these
 }
 GENERATED = re.compile(r"/(\.venv|build|dist|jars|__pycache__|\.\w+_cache|\.hypothesis)/|\.(pyc|so)$|\.klite(-|$)")
@@ -140,10 +140,9 @@ def test_the_wheel_has_the_package_with_its_data_and_no_tests(dist: Path) -> Non
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = [*PACKAGE.rglob("*.py"), *(PACKAGE / "console" / "static").iterdir(), PACKAGE / "py.typed"]
-    expected += [PACKAGE / "accelerator" / name for name in ("_c.pyi", "_c.abi3.so")]
     expected.append(PACKAGE / "pyinstaller" / "rthooks.dat")
     assert names == {path.relative_to(ROOT).as_posix() for path in expected}
-    assert "-cp311-abi3-" in wheel.name
+    assert wheel.name.endswith("-py3-none-any.whl")
 
 
 def test_it_installs_without_a_compiler(dist: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,19 +30,12 @@ def test_actions_are_pinned_by_commit_hash(path: Path) -> None:
 
 def test_distributions_are_downloaded_by_the_ids_that_their_jobs_report() -> None:
     jobs = yaml.safe_load((WORKFLOWS / "release.yml").read_text())["jobs"]
-    systems = jobs["wheels"]["strategy"]["matrix"]["os"]
-    outputs = [system.replace(".", "-") for system in systems]
-    assert jobs["sdist"]["outputs"] == {"artifact": "${{ steps.upload.outputs.artifact-id }}"}
-    assert jobs["wheels"]["outputs"] == {
-        output: f"${{{{ matrix.os == '{system}' && steps.upload.outputs.artifact-id || '' }}}}"
-        for system, output in zip(systems, outputs, strict=True)
-    }
-    source = "${{ needs.sdist.outputs.artifact }}"
-    wheels = [f"${{{{ needs.wheels.outputs.{output} }}}}" for output in outputs]
-    assert inputs_of(jobs["wheels"], "download-artifact") == [{"artifact-ids": source, "path": "sdist"}]
-    assert inputs_of(jobs["publish-package"], "download-artifact") == [
-        {"artifact-ids": ", ".join([source, *wheels]), "merge-multiple": True, "path": "dist"}
-    ]
+    download = {"artifact-ids": "${{ needs.distributions.outputs.artifact }}", "path": "dist"}
+
+    assert jobs["distributions"]["outputs"] == {"artifact": "${{ steps.upload.outputs.artifact-id }}"}
+    assert inputs_of(jobs["platforms"], "download-artifact") == [download]
+    assert inputs_of(jobs["publish-package"], "download-artifact") == [download]
+    assert "platforms" in jobs["publish-package"]["needs"]
 
 
 def test_pull_requests_run_the_project_tier() -> None:

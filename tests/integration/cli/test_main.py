@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite import accelerator
 
 HOME = Path(kafkalite.__file__).parent.parent
 
@@ -33,23 +32,10 @@ def without(module: str) -> subprocess.CompletedProcess[str]:
 
 def test_module_runs_as_the_command_does() -> None:
     done = python("-m", "kafkalite", "--version")
-    expected = f"kafkalite {kafkalite.__version__} ({accelerator.description})\n"
+    expected = f"kafkalite {kafkalite.__version__}\n"
     assert done.returncode == 0
     assert done.stdout == expected
     assert done.stderr == ""
-
-
-@pytest.mark.parametrize(
-    ("setup", "reason"),
-    [
-        ("os.environ['KAFKALITE_PURE_PYTHON'] = '1'", "KAFKALITE_PURE_PYTHON is set"),
-        ("os.environ['KAFKALITE_PURE_PYTHON'] = '0'; sys.modules['kafkalite.accelerator._c'] = None", "was not built"),
-    ],
-)
-def test_the_version_says_why_the_accelerator_is_off(setup: str, reason: str) -> None:
-    done = python("-c", f"import os, sys; {setup}; import kafkalite.__main__ as m; m.main()", "--version")
-    assert "(pure Python: " in done.stdout
-    assert reason in done.stdout
 
 
 @pytest.mark.parametrize("package", ["click", "rich_click", "rich"])

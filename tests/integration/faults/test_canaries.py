@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from kafkalite import accelerator
 from kafkalite.backend.operation import Operation
 from kafkalite.backend.protocols import Commit
 from kafkalite.errors import KafkaliteError
@@ -127,7 +126,6 @@ def acknowledge_first(monkeypatch: pytest.MonkeyPatch) -> None:
         background.after(0, lambda: sound(self, [Commit(commit.appends) for commit in commits], timeout))
 
     monkeypatch.setattr(LocalWriter, "commit_all", later)
-    monkeypatch.setattr(accelerator, "is_enabled", False)  # it does not call the writer
 
 
 def end_no_segment(monkeypatch: pytest.MonkeyPatch) -> None:

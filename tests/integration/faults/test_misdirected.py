@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import KafkaliteError, accelerator
+from kafkalite import KafkaliteError
 from kafkalite.errors import CorruptRecordError
 from kafkalite.storage.journal import frame, superblock
 from kafkalite.storage.journal.place import resolve
@@ -248,7 +248,6 @@ def use(truth: Truth) -> str:
 
 def test_canary_a_chain_that_does_not_cover_the_position(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With equal chains in two places, a frame that lies twice is taken for two: a scan that looks on sees both."""
-    monkeypatch.setattr(accelerator, "is_enabled", False)  # the bug can only be injected into the Python version
     pack = frame.TRAILER.pack
     monkeypatch.setattr(frame, "_pack_trailer", lambda digest, _: pack(digest, 0))
     covered = frame._pack_covered

@@ -266,7 +266,7 @@ def test_a_forked_child_reopens_a_store_after_an_interrupt_at_any_place(path: Pa
 
 
 def test_a_timeout_passes_the_attempt_to_take_a_lock(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On some platforms the attempt is Python code, also when the accelerator makes it."""
+    """On some platforms the attempt is Python code."""
     lock_call = disk.lock_call
 
     def lock_call_in_python(*arguments: Any, **options: Any) -> Call:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import Store, accelerator
+from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
 from kafkalite.errors import StoreBusyError, StoreFailedError, StoreLocationError
@@ -92,21 +92,9 @@ def store(open_store: OpenStore, place: Path) -> Store:
     return store
 
 
-@pytest.fixture(params=["C", "Python"])
-def _each_version(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    if request.param == "Python":
-        monkeypatch.setattr(accelerator, "is_enabled", False)
-
-
-@pytest.fixture
-def _pure_python(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(accelerator, "is_enabled", False)
-
-
 # The writer's steps
 
 
-@pytest.mark.usefixtures("_each_version")
 def test_a_snapshot_stays_intact_while_the_map_grows(store: Store, fork: Fork, place: Path, board: Board) -> None:
     reader = start(fork, read_twice, place, board)
     size_before = engine_of(store).index.map.size()
@@ -120,7 +108,6 @@ def test_a_snapshot_stays_intact_while_the_map_grows(store: Store, fork: Fork, p
     assert engine_of(store).index.map.size() > size_before
 
 
-@pytest.mark.usefixtures("_pure_python")
 def test_a_snapshot_is_destroyed_without_step_2(
     store: Store, fork: Fork, place: Path, board: Board, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,7 +121,6 @@ def test_a_snapshot_is_destroyed_without_step_2(
         reader.result()
 
 
-@pytest.mark.usefixtures("_each_version")
 def test_a_commit_is_visible_at_once(store: Store, fork: Fork, place: Path, board: Board) -> None:
     reader = start(fork, count_later, place, board)
 
@@ -145,17 +131,14 @@ def test_a_commit_is_visible_at_once(store: Store, fork: Fork, place: Path, boar
     assert reader.result() == 3
 
 
-@pytest.mark.skipif(not accelerator.is_enabled, reason="needs the C module")
-def test_c_appends_beside_a_container(store: Store, fork: Fork, place: Path, board: Board) -> None:
+def test_consecutive_commits_are_visible_at_once(store: Store, fork: Fork, place: Path, board: Board) -> None:
     reader = start(fork, count_later, place, board)
     append(store)
-    accepted_before, _ = accelerator.c.counts()["records"]
 
     append(store, 3)
 
     board[GO] = 1
     assert reader.result() == 4
-    assert accelerator.c.counts()["records"][0] == accepted_before + 3
 
 
 def append_without_announcing(store: Store, number: signal.Signals) -> None:
@@ -173,7 +156,6 @@ def append_without_announcing(store: Store, number: signal.Signals) -> None:
 
 
 @pytest.mark.parametrize("survivor", ["appends", "reads", "closes", "shrinks"])
-@pytest.mark.usefixtures("_pure_python")
 def test_the_commit_of_a_writer_that_is_killed_in_step_3_counts(fork: Fork, place: Path, survivor: str) -> None:
     with kafkalite.connect(place) as store:
         topic = store.topic("t")
@@ -192,7 +174,6 @@ def test_the_commit_of_a_writer_that_is_killed_in_step_3_counts(fork: Fork, plac
         assert store.check().ok
 
 
-@pytest.mark.usefixtures("_pure_python")
 def test_ctrl_c_does_not_skip_step_3(store: Store, fork: Fork, place: Path, board: Board) -> None:
     start(fork, count_later, place, board)
     append(store)
@@ -206,7 +187,6 @@ def test_ctrl_c_does_not_skip_step_3(store: Store, fork: Fork, place: Path, boar
     assert other_number == own_number
 
 
-@pytest.mark.usefixtures("_pure_python")
 def test_only_a_new_container_waits_for_a_suspended_writer(
     store: Store, fork: Fork, place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -230,7 +210,6 @@ def test_only_a_new_container_waits_for_a_suspended_writer(
 # Dead and stopped readers
 
 
-@pytest.mark.usefixtures("_each_version")
 def test_a_dead_reader_in_a_live_container_keeps_no_pages(store: Store, fork: Fork, place: Path, board: Board) -> None:
     start(fork, count_later, place, board)
     start(fork, read_twice, place, board).kill()

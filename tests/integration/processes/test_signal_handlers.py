@@ -105,7 +105,7 @@ def test_every_other_call_is_refused_and_has_no_effect(target: Path | str, handl
         ]
 
         handle(lambda: outcomes.extend(map(outcome, calls)))
-        interrupt_in("commit_all", "_finish")  # the accelerator calls only the latter
+        interrupt_in("commit_all", "_finish")
         appended = topic.append(b"interrupted")
 
         assert appended.offset == 1

@@ -32,9 +32,8 @@ os._exit(0)  # These modules cannot end an interpreter that has a daemon thread.
 """
 
 
-@pytest.mark.parametrize("pure_python", ["0", "1"])
-def test_only_the_first_interpreter_works(tmp_path: Path, pure_python: str) -> None:
-    with procs.python(HOST, APPLICATION, env={"KAFKALITE_PURE_PYTHON": pure_python}, cwd=tmp_path) as host:
+def test_only_the_first_interpreter_works(tmp_path: Path) -> None:
+    with procs.python(HOST, APPLICATION, cwd=tmp_path) as host:
         second, main, first = host.succeed()
 
     assert first == "0"

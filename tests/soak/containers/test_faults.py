@@ -44,12 +44,7 @@ class Node:
         self.start()
 
     def start(self) -> None:
-        # Only Python's commits can be held between their steps, or lose one. The other nodes commit in C.
-        self.is_pure_python = not self._has_step_2 or self._chance.random() < 0.5
         env = {"STORE": self._path.name, "PYTHONFAULTHANDLER": "1"}
-        if self.is_pure_python:
-            env["KAFKALITE_PURE_PYTHON"] = "1"
-
         seed = self._chance.getrandbits(62)
         code = f"from tests.soak.containers.node import main; main({self._number}, {seed}, {self._has_step_2})"
         self.child: procs.Child
@@ -81,7 +76,7 @@ class Node:
             self.child.wait_for("did count")
 
         moment = "anywhere"
-        if self.is_pure_python and self._chance.random() < 0.7:
+        if self._chance.random() < 0.7:
             moment = self._chance.choice(steps.NAMES)
             self.child.say(f"trap {moment}")
             self.child.wait_for("trapped")

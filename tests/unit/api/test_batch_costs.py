@@ -10,17 +10,12 @@ from typing import Any
 
 import pytest
 
-from kafkalite import ConsumerGroup, Store, accelerator
-from kafkalite.system.platform import native
+from kafkalite import ConsumerGroup, Store
 
 # In a directory store, the calls of a flush depend on how recently the directory has changed.
 pytestmark = pytest.mark.store("file", durability="commit", flush_interval_ms=60_000)
 
 BATCH_RECORDS = 100
-MAX_CALLS_TO_CONSUME = 180
-MAX_CALLS_IN_A_STAGE = 225
-TOTALS_APPLY = accelerator.is_enabled and native.NAME == "Linux"
-"""Elsewhere, a flush and a snapshot of the index take more calls."""
 
 
 @contextmanager
@@ -66,8 +61,6 @@ def test_a_consumed_batch_repeats_no_work(store: Store, group: ConsumerGroup[Any
     assert calls["Flusher.wait"] == 1
     assert calls["Committer.submit"] == 1
     assert calls["Engine.read"] == 0
-    if TOTALS_APPLY:
-        assert calls.total() <= MAX_CALLS_TO_CONSUME
 
 
 def test_a_batch_of_a_stage_repeats_no_work(store: Store, group: ConsumerGroup[Any, Any]) -> None:
@@ -81,5 +74,3 @@ def test_a_batch_of_a_stage_repeats_no_work(store: Store, group: ConsumerGroup[A
     assert calls["Flusher.wait"] == 1
     assert calls["Committer.submit"] == 1
     assert calls["Engine.read"] == 0
-    if TOTALS_APPLY:
-        assert calls.total() <= MAX_CALLS_IN_A_STAGE

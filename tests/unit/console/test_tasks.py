@@ -73,7 +73,7 @@ def test_the_cost_does_not_grow_with_retried_tasks(
 ) -> None:
     monkeypatch.setattr("kafkalite.tasks.counting.MAX_COUNTED", 4)
     monkeypatch.setattr("kafkalite.tasks.counting.MAX_STATES_READ", 4)
-    # A reader's read-ahead is bounded too. Both sizes must exceed it, because without the C module it is counted.
+    # A reader's read-ahead is bounded too. Both sizes must exceed it, because it is counted.
     monkeypatch.setattr("kafkalite.local.read.log_reader.LOOKUP_ROWS", 8)
     with metered() as cost_of, closing(Tasks(tmp_path / "jobs.klite")) as app:
         page = TaskOperations(app.store)

@@ -9,7 +9,6 @@ from typing import Any, Self
 
 import pytest
 
-from kafkalite import accelerator
 from kafkalite.backend.operation import Append, Operation
 from kafkalite.storage import catalog_changes, commit
 from kafkalite.storage.engine import Engine
@@ -116,7 +115,7 @@ def test_interrupt_at_every_moment_loses_and_duplicates_nothing(engine: Engine, 
             break
         at += 1
 
-    assert at > (15 if takes_all and accelerator.is_enabled else 50)  # C has no such moments
+    assert at > 50
 
 
 def test_interrupt_during_map_growth_loses_and_duplicates_nothing(

@@ -55,7 +55,7 @@ def test_conditional_appends_serialize_each_key_once(store: Store) -> None:
     serde = RecordingSerde()
     topic = store.topic("t", key=serde, key_index=True)
 
-    topic.append(bytes(100 * KIB), key="one", expected_key_offset=-1)  # This is too large for the accelerator.
+    topic.append(bytes(100 * KIB), key="one", expected_key_offset=-1)
     topic.append_many([b"", b""], keys=["many", "many"], expected_key_offset=-1)
 
     assert serde.serialized == ["one", "many", "many"]

@@ -8,7 +8,7 @@ import random
 
 import pytest
 
-from kafkalite import Store, accelerator, aio
+from kafkalite import Store, aio
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, DeserializationError
 from kafkalite.formats.records import batch, envelope, native, runs
@@ -107,7 +107,7 @@ def test_an_undecodable_record_in_a_run_costs_only_itself_with_asyncio(store: St
 
 def test_a_record_of_a_run_costs_a_few_calls(store: Store) -> None:
     """Batch by batch, a record costs about 40. A share group costs the most, because it checks each record's lock."""
-    max_calls = 7 if accelerator.is_enabled else 10
+    max_calls = 10
     topic = singles(store, 400)
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (

@@ -8,13 +8,12 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from kafkalite import Store, accelerator
+from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, envelope, native
 from kafkalite.network.server.logs.partition_log import FetchedPartition, FetchRange, PartitionLogs
 from kafkalite.network.server.server import Server
-from tests.kit.accelerated_reads import accepted, agreed
 from tests.kit.cost import cost_of
 from tests.kit.wire_client import WireClient
 from tests.unit.local.read.kit import put
@@ -124,9 +123,7 @@ def test_a_fetch_does_not_wait_for_bytes_that_a_run_saves(
     assert 0 < len(fetched.records or b"") < 2_000
 
 
-@pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator")
-def test_a_fetch_decodes_its_run_in_c(store: Store) -> None:
+def test_a_fetch_joins_single_records_into_one_batch(store: Store) -> None:
     singles(store, 20)
-    before = accepted("runs")
-    assert spans(agreed(lambda: fetch(store, 0))) == [(0, 19)]
-    assert accepted("runs") == before + 19
+
+    assert spans(fetch(store, 0)) == [(0, 19)]

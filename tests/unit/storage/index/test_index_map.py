@@ -11,7 +11,6 @@ import lmdb
 import pytest
 
 import kafkalite
-from kafkalite import accelerator
 from kafkalite.api.store import engine_of
 from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.copy.backup import superblock_of
@@ -107,7 +106,6 @@ def append_to_many_partitions(store: kafkalite.Store) -> None:
 
 
 @needs_headroom
-@pytest.mark.parametrize("uses_c", [False, True], ids=["Python", "C"])
 @pytest.mark.parametrize(
     "commit", [schedule_records, append_keys, build_key_index, commit_transaction, append_to_many_partitions]
 )
@@ -116,9 +114,7 @@ def test_a_large_commit_is_repeated_at_most_once(
     repetitions: list[Path],
     monkeypatch: pytest.MonkeyPatch,
     commit: Callable[[kafkalite.Store], None],
-    uses_c: bool,
 ) -> None:
-    monkeypatch.setattr(accelerator, "is_enabled", accelerator.is_enabled and uses_c)
     with kafkalite.connect(path, durability="none") as store:
         repetitions.clear()
 
