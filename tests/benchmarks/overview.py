@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from tests.benchmarks import everyday, report
 from tests.benchmarks.experiments import in_turns, seconds_of
-from tests.benchmarks.overview_systems import HUEY_TASKS, KAFKALITE_TASKS, Kafkalite, Record, Redis, Sqlite, Value
+from tests.benchmarks.overview_systems import HUEY_TASKS, KAFKALITE_TASKS, Kafkalite, Record, Redis, Sqlite, Value, batches_of
 from tests.benchmarks.peers import BATCH_RECORDS, PATIENCE_S, Peer
 from tests.benchmarks.queues import POLL_S, Huey
 
@@ -125,6 +125,15 @@ def append(system: type[Peer], directory: Path, sizes: Sizes, *, durable: bool) 
         seconds = median_call(log.append, records, sizes)
         check("orders", log.stored("orders"), records)
     return seconds
+
+
+def append_many(system: type[Peer], directory: Path, sizes: Sizes) -> float:
+    records = orders(sizes.backlog)
+    columns_by_batch = [list(zip(*batch, strict=True)) for batch in batches_of(records)]
+    with opened(system, directory) as log:
+        seconds = sum(seconds_of(partial(log.append_many, keys, values)) for keys, values in columns_by_batch)
+        check("orders", log.stored("orders"), records)
+    return seconds / len(records)
 
 
 def append_for_a_while(system: type[Peer], directory: Path, seconds: float, parent: Connection) -> None:
@@ -327,6 +336,7 @@ ROWS: Final = (
     Row("Append one record, unflushed", LOGS, partial(append, durable=False)),
     Row(f"Append from {Sizes().writers} processes, per record", LOGS, concurrent_append),
     Row(f"Append from {Sizes().writers} processes, the longest call", LOGS, longest_concurrent_append),
+    Row(f"append_many of {BATCH_RECORDS:,}, per record", (Kafkalite, Sqlite), append_many),
     Row("Send through a producer, per record", LOGS, send),
     Row("Consume a backlog in a group, per record", LOGS, consume),
     Row("Deliver a live record to another process", LOGS, live_record),

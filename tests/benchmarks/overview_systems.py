@@ -57,6 +57,10 @@ class Kafkalite(peers.Peer):
         """Store one order."""
         self.orders.append(value, key=key)
 
+    def append_many(self, keys: Sequence[str], values: Sequence[Value]) -> None:
+        """Store orders with one call, atomically. Only `Sqlite` has this too."""
+        self.orders.append_many(values, keys=keys)
+
     def send_all(self, records: Sequence[Record]) -> None:
         """Store orders with one call each, but in batches. Return when all are stored."""
         with self.store.producer() as producer:
@@ -144,6 +148,11 @@ class Sqlite(peers.Sqlite):
 
     def append(self, key: str, value: Value) -> None:
         self.execute(self.insert_order, (key, encode(value)))
+
+    def append_many(self, keys: Sequence[str], values: Sequence[Value]) -> None:
+        self.execute("begin immediate")
+        self.connection.executemany(self.insert_order, zip(keys, map(encode, values), strict=True))
+        self.execute("commit")
 
     def send_all(self, records: Sequence[Record]) -> None:
         for batch in batches_of(records):
