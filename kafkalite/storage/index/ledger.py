@@ -142,7 +142,7 @@ def owner(transaction: lmdb.Transaction, log_id: int) -> TopicState | None:
 # Marks
 
 
-def mark(transaction: lmdb.Transaction, log_id: int) -> Rows:
+def mark(transaction: lmdb.Transaction, log_id: int) -> list[tuple[bytes, bytes]]:
     """Return the row that marks a log as changed, unless the index has it."""
     key = key_of(CHANGED, log_id)
     return [(key, b"")] if transaction.get(key) is None else []
