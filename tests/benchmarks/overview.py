@@ -24,7 +24,16 @@ from typing import Any, Final, NamedTuple
 
 from tests.benchmarks import everyday, report
 from tests.benchmarks.experiments import in_turns, seconds_of
-from tests.benchmarks.overview_systems import HUEY_TASKS, KAFKALITE_TASKS, Kafkalite, Record, Redis, Sqlite, Value, batches_of
+from tests.benchmarks.overview_systems import (
+    HUEY_TASKS,
+    KAFKALITE_TASKS,
+    Kafkalite,
+    Record,
+    Redis,
+    Sqlite,
+    Value,
+    batches_of,
+)
 from tests.benchmarks.peers import BATCH_RECORDS, PATIENCE_S, Peer
 from tests.benchmarks.queues import POLL_S, Huey
 

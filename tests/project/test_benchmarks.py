@@ -77,9 +77,7 @@ def test_every_experiment_measures_all_its_peers(
 def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     assert calls.main(["--events", "1000", "--directory", str(tmp_path)]) == 0
     shown = capsys.readouterr().out
-    assert [
-        row for row in ("conditional append", "16 processes", "replay, merged") if row not in shown
-    ] == []
+    assert [row for row in ("conditional append", "16 processes", "replay, merged") if row not in shown] == []
 
 
 @pytest.mark.usefixtures("markdown_output")

@@ -8,19 +8,17 @@ from pathlib import Path
 from tests.kit.table import for_each
 
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
-SOURCE_SUFFIXES = (".py", ".c", ".h")
 UNIFORM_FOLDERS = ("apis", "commands", "management", "rthooks")
 """These have a file for each API or command, so their docstring states that rule in place of a map."""
 DEFINITION = re.compile(r"(?<![\w*`])\*([A-Za-z][\w -]*\w)\*(?![\w*])")
 
 
 def opening_text(path: Path) -> str:
-    """Return a module's docstring, or the first comment of a C file, as one line."""
-    match = re.match(r'r?"""(.*?)"""|/\*(.*?)\*/', path.read_text(), re.DOTALL)
+    """Return a module's docstring as one line."""
+    match = re.match(r'r?"""(.*?)"""', path.read_text(), re.DOTALL)
     if match is None:
         return ""
-    text = match[1] or match[2].replace("\n *", "\n")
-    return " ".join(text.split())
+    return " ".join(match[1].split())
 
 
 def repeated_terms(texts: Mapping[str, str]) -> dict[str, set[str]]:
@@ -33,7 +31,7 @@ def repeated_terms(texts: Mapping[str, str]) -> dict[str, set[str]]:
 
 
 def test_no_term_is_defined_twice() -> None:
-    sources = [path for path in PACKAGE.rglob("*") if path.suffix in SOURCE_SUFFIXES]
+    sources = PACKAGE.rglob("*.py")
     texts = {path.relative_to(PACKAGE).as_posix(): opening_text(path) for path in sources}
 
     assert "frame" in DEFINITION.findall(texts["storage/__init__.py"])
@@ -49,7 +47,7 @@ def test_canary_a_second_definition_is_found() -> None:
 @for_each(path for path in PACKAGE.rglob("__init__.py") if path.parent.name not in UNIFORM_FOLDERS)
 def test_the_map_of_a_package_names_all_of_its_modules(init_file: Path) -> None:
     folder = init_file.parent
-    modules = {path.stem for path in folder.iterdir() if path.suffix in SOURCE_SUFFIXES}
+    modules = {path.stem for path in folder.glob("*.py")}
     subpackages = {path.parent.name for path in folder.glob("*/__init__.py")}
 
     named_words = set(re.findall(r"[\w-]+", opening_text(init_file)))

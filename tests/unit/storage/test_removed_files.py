@@ -67,7 +67,7 @@ def test_the_check_takes_one_system_call(path: Path, open_store: OpenStore, monk
     for name in ("stat", "fstat", "readlink"):
         monkeypatch.setattr(os, name, getattr(calls, name))
     topic.append(b"v")
-    assert len(calls.mock_calls) == (0 if disk.is_linked else 1)  # C makes its own
+    assert len(calls.mock_calls) == 1
 
 
 @pytest.mark.parametrize("part", ["", "members", "page"])

@@ -1,13 +1,10 @@
-"""Compares the C and Python checks of Kafka's batches on generated input."""
+"""Generates payloads of Kafka's batches, most of them damaged, and parses them as Kafka's documentation describes."""
 
-import ctypes
+import io
 import random
-from collections.abc import Callable
-from typing import Any
+from typing import NamedTuple
 
-from kafkalite.errors import RecordTooLargeError
 from kafkalite.formats.records import kafka_v2
-from kafkalite.formats.records.budget import Budget
 
 ODD_BYTES = [b"\0", b"\1", b"\2", b"\x7f", b"\x80", b"\xff", b"\x80\0", b"\xed\xa0\x80"]
 LONG_VARINTS = [
@@ -42,27 +39,64 @@ def generated(chance: random.Random) -> tuple[bytes, int]:
             record = kafka_v2._varints[len(body)] + body
         records.append(record)
     payload = b"".join(records)
-    return damaged(payload) if chance.random() < 0.3 else payload, count + chance.choice([0] * 20 + [-1, 1, 2**31])
+    return damaged(payload) if chance.random() < 0.3 else payload, count + chance.choice([0] * 20 + [-1, 1, 2**30])
 
 
-def outcome(check: Callable[..., Any], data: Any, count: int, entries: int) -> tuple[Any, int] | None:
-    budget = Budget(entries)
+def _take(stream: io.BytesIO, size: int) -> bytes:
+    data = stream.read(max(size, 0))
+    if len(data) != size:
+        raise ValueError(f"there are no {size} bytes")
+    return data
+
+
+def _number(stream: io.BytesIO, bits: int = 32) -> int:
+    """Read a varint, or with 64 bits a varlong."""
+    zigzag = 0
+    for shift in range(0, bits, 7):
+        (byte,) = _take(stream, 1)
+        zigzag |= (byte & 0x7F) << shift
+        if byte < 0x80 and zigzag < 2**bits:
+            return (zigzag >> 1) ^ -(zigzag & 1)
+        if byte < 0x80:
+            break
+    raise ValueError(f"a number has more than {bits} bits")
+
+
+def _nullable(stream: io.BytesIO) -> bytes | None:
+    size = _number(stream)
+    return None if size == -1 else _take(stream, size)
+
+
+class Parsed(NamedTuple):
+    timestamp_delta: int
+    key: bytes | None
+    header_count: int
+
+
+def _parse_record(record: io.BytesIO, expected_offset_delta: int) -> Parsed:
+    _attributes = _take(record, 1)
+    timestamp_delta = _number(record, 64)
+    offset_delta = _number(record)
+    key = _nullable(record)
+    _value = _nullable(record)
+
+    header_count = _number(record)
+    for _ in range(header_count):
+        _name = _take(record, _number(record)).decode()
+        _header_value = _nullable(record)
+
+    if offset_delta != expected_offset_delta or header_count < 0 or record.read():
+        raise ValueError("the record is invalid")
+    return Parsed(timestamp_delta, key, header_count)
+
+
+def parse(payload: bytes, count: int) -> list[Parsed] | None:
+    """Return the records of a payload, or None if it is invalid."""
+    stream = io.BytesIO(payload)
     try:
-        checked = check(data, count, 1000, budget)
-    except (ValueError, IndexError, RecordTooLargeError):
+        records = [_parse_record(io.BytesIO(_take(stream, _number(stream))), offset) for offset in range(count)]
+    except ValueError:
         return None
-    return checked and (checked, budget.entries)
-
-
-def compare(seed: int, cases: int) -> int:
-    """Return how many of the generated payloads are valid."""
-    chance = random.Random(seed)
-    valid = 0
-    for _ in range(cases):
-        payload, count = generated(chance)
-        entries = chance.choice([2, 5, 1000, 1000, 1000])
-        exact = (ctypes.c_ubyte * len(payload)).from_buffer_copy(payload)  # `bytes` has a spare byte at its end
-        expected = outcome(kafka_v2._check, payload, count, entries)
-        assert outcome(kafka_v2._check_in_c, memoryview(exact), count, entries) == expected, (payload.hex(), count)
-        valid += expected is not None
-    return valid
+    if stream.read() or not records:
+        return None
+    return records

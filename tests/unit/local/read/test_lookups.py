@@ -1,13 +1,14 @@
-"""Reads return the same results with and without the accelerator, which follows the rules of the Python readers."""
+"""`get` and the read of a key's records, while the store changes, is damaged, or the call is interrupted."""
 
 import asyncio
+import contextlib
 import os
 import random
 import signal
 from collections.abc import Callable
 from functools import partial
 from http import HTTPMethod, HTTPStatus
-from itertools import permutations
+from itertools import chain, permutations
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -15,7 +16,7 @@ from unittest import mock
 import pytest
 
 import kafkalite
-from kafkalite import Store, accelerator, aio, errors
+from kafkalite import Store, aio, errors
 from kafkalite.api.store import engine_of
 from kafkalite.backend.protocols import KeyRange
 from kafkalite.formats.records.budget import Budget
@@ -25,17 +26,12 @@ from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk, lifecycle
 from tests.conftest import OpenStore
-from tests.kit import accelerated_reads
-from tests.kit.accelerated_reads import accepted, agreed
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
 from tests.kit.stalls import stalled_flushes
 from tests.unit.storage.kit import LOG, frames_of, where
 
-pytestmark = [
-    pytest.mark.skipif(not accelerator.is_enabled, reason="needs the accelerator"),
-    pytest.mark.store("file", "directory"),
-]
+pytestmark = pytest.mark.store("file", "directory")
 needs_maps = pytest.mark.skipif(disk.MAPS_PIN_SPACE, reason="this platform reads without maps")
 
 Lookup = Callable[[], Any]
@@ -51,19 +47,12 @@ def topic(store: Store) -> Any:
 
 @pytest.fixture(params=["get", "read"])
 def lookup(request: pytest.FixtureRequest, topic: Any) -> Lookup:
-    """Return the key's last record, or None, through either way into the accelerator."""
+    """Return the key's last record, or None, with `get` or from its history."""
     get_record: Lookup = (
         partial(topic.get, b"k") if request.param == "get" else lambda: [None, *topic.read(key=b"k")][-1]
     )
-    assert in_c(get_record).value == b"c"
+    assert get_record().value == b"c"
     return get_record
-
-
-def in_c(call: Lookup, kind: str = "lookups") -> Any:
-    before = accepted(kind)
-    result = call()
-    assert accepted(kind) > before
-    return result
 
 
 def after_opening(store: Store, action: Callable[[], object]) -> Any:
@@ -81,54 +70,23 @@ def after_opening(store: Store, action: Callable[[], object]) -> Any:
     return mock.patch.object(Journal, "_open_for_lookups", open_for_lookups)
 
 
-@pytest.mark.parametrize(("partitions", "policy"), [(1, "delete"), (3, "delete"), (2, "compact,delete")])
-def test_random_stores(store: Store, seed: int, partitions: int, policy: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance = random.Random(seed)
-    before = accelerator.c.counts()
-    topic = store.topic("t", partitions=partitions, key_index=True, retention_ms=-1, cleanup_policy=policy)
-    handles: list[Any] = [topic, store.topic("t", value=str)]
-    for _ in range(40):
-        for _ in range(6):
-            accelerated_reads.change(store, topic, chance)
-        monkeypatch.setattr(table, "PAGE_RECORDS", chance.choice((512, 512, 7)))
-        monkeypatch.setattr(table, "PAGE_BYTES", chance.choice((1 << 20, 3000)))
-        for read in accelerated_reads.random_reads(chance.choice(handles), chance, topic.end_offsets()[0]):
-            agreed(read)
-    lookups, declined = accelerator.c.counts()["lookups"]
-    assert lookups - before["lookups"][0] > max(150, 2 * (declined - before["lookups"][1]))
-    assert accepted("runs") > before["runs"][0]
-
-
-def test_hostile_stores(path: Path, seed: int) -> None:
-    in_c(partial(accelerated_reads.compare_hostile, path, seed, 300))
-
-
-def test_hostile_batches(seed: int) -> None:
-    payloads_before = accepted("payloads")
-
-    lookups = accelerated_reads.compare_batches(seed, 10_000)
-
-    assert 1000 < lookups < 9000
-    assert accepted("payloads") - payloads_before > 500
-
-
 def test_transactions_of_kafka_clients(open_store: OpenStore, path: Path, seed: int) -> None:
     from tests.unit.local.read.runs_kit import mixed_log, rows_of  # it needs the wire extra
 
     store = open_store(path, durability="none")
     model, _ = mixed_log(store, random.Random(seed))
-    assert in_c(lambda: rows_of(store.topic("t").read()), "runs") == model
-    agreed(lambda: map(list, store.topic("t").batches()))
+    assert rows_of(store.topic("t").read()) == model
+    assert rows_of(chain.from_iterable(store.topic("t").batches())) == model
 
 
-def test_every_reader_uses_it(store: Store, topic: Any) -> None:
+def test_every_reader_finds_the_records(store: Store, topic: Any) -> None:
     with store.transaction() as transaction:
-        assert in_c(lambda: transaction.get(topic, b"k")).value == b"c"
-    assert in_c(lambda: store.topic("t", key=str, value=str).get("k"))[4:] == ("k", "c", (("h", b"1"),))
-    assert len(in_c(lambda: list(topic.tail(2, key=b"k")))) == 2
+        assert transaction.get(topic, b"k").value == b"c"
+    assert store.topic("t", key=str, value=str).get("k")[4:] == ("k", "c", (("h", b"1"),))
+    assert len(list(topic.tail(2, key=b"k"))) == 2
     with store.consumer_group("g", topic) as group, store.share_group("s", topic) as jobs:
         for read in (lambda: list(topic.tail()), partial(group.poll, max_records=3), partial(jobs.poll, max_records=3)):
-            assert len(in_c(read, "runs")) == 3
+            assert len(read()) == 3
 
 
 @pytest.mark.parametrize(("key_type", "key"), [(str, "é"), (str, HTTPMethod.GET), (int, 7), (int, HTTPStatus.OK)])
@@ -137,7 +95,7 @@ def test_get_returns_the_key_with_the_topics_type(store: Store, key_type: Any, k
     topic.append(b"v", key=key)
     topic.get(key)
 
-    record = in_c(lambda: topic.get(key))
+    record = topic.get(key)
 
     assert record.key == key
     assert type(record.key) is key_type
@@ -156,15 +114,17 @@ def test_get_calls_a_failing_deserializer_once(store: Store, topic: Any) -> None
     assert caught.value.record == raw_record
 
 
-@needs_maps
-def test_calls_do_not_grow_with_the_records(store: Store, topic: Any) -> None:
-    topic.get(b"k")
-    assert cost_of(lambda: topic.get(b"k")).calls < 25
-    few = cost_of(lambda: list(topic.read(key=b"k"))).calls
+def test_the_calls_of_get_do_not_grow_with_the_records(store: Store, topic: Any) -> None:
     store.alter(durability="none")
-    for _ in range(100):
-        topic.append(b"v", key=b"k")
-    assert cost_of(lambda: list(topic.read(key=b"k"))).calls <= few
+    costs = []
+    for count in 1, 100:
+        for _ in range(count):
+            topic.append(b"v", key=b"k")
+        topic.get(b"k")
+        costs.append(cost_of(lambda: topic.get(b"k")).calls)
+
+    few, many = costs
+    assert many <= few
 
 
 def test_a_lookup_holds_the_lock_and_uses_the_current_begin(store: Store, lookup: Lookup) -> None:
@@ -177,7 +137,7 @@ def test_a_lookup_holds_the_lock_and_uses_the_current_begin(store: Store, lookup
         return original()
 
     with mock.patch.object(opened, "begin", begin):
-        assert in_c(lookup).value == b"c"
+        assert lookup().value == b"c"
     assert held == [True]
     assert opened._readers() == []
 
@@ -186,8 +146,8 @@ def test_unpublished_records_are_hidden_or_flushed(topic: Any) -> None:
     with stalled_flushes():
         with pytest.raises(errors.OutcomeUnknownError):
             topic.append(b"d", key=b"k")
-        assert in_c(lambda: list(topic.read(key=b"k")))[-1].value == b"c"
-        assert in_c(lambda: list(topic.read(until=None, timeout=0)), "runs")[-1].value == b"c"
+        assert list(topic.read(key=b"k"))[-1].value == b"c"
+        assert list(topic.read(until=None, timeout=0))[-1].value == b"c"
         with pytest.raises(errors.OutcomeUnknownError):
             topic.get(b"k")
     assert topic.get(b"k").value == b"d"
@@ -202,7 +162,7 @@ def test_a_lookup_publishes_an_abandoned_commit(
         pytest.raises(errors.OutcomeUnknownError),
     ):
         topic.append(b"d", key=b"other")
-    in_c(lookup)
+    lookup()
     manual_clock.advance(1.1)
     assert topic.end_offsets() == {0: 4}
 
@@ -210,22 +170,26 @@ def test_a_lookup_publishes_an_abandoned_commit(
 def test_a_lookup_notices_a_changed_schedule(store: Store, lookup: Lookup) -> None:
     with mock.patch.object(engine_of(store).hooks, "on_delayed_change") as hook:
         engine_of(store).wakeup.page.schedule_changes[0] += 1
-        in_c(lookup)
+        lookup()
     hook.assert_called_once()
 
 
 def test_the_log_start(store: Store, topic: Any, lookup: Lookup) -> None:
     topic.append_many([b"removed", b"kept"], keys=[b"k", b"other"])
     remove_before(engine_of(store), {LOG: 4})
-    assert in_c(lookup) is None
+    assert lookup() is None
 
 
-def test_entries_in_any_order(store: Store, topic: Any) -> None:
+def test_entries_in_any_order_give_only_stored_records(store: Store, topic: Any) -> None:
+    stored_records = list(topic.read())
+    reads = [lambda key: [topic.get(key)], topic.read, topic.tail, partial(topic.read, start=1)]
     write = partial(engine_of(store).locks.write.holding, 60, engine_of(store).index.write, index.put_rows)
+
     for entries in [*permutations((0, 1, 2, 9), 3), (1, 1, 2), (0, 1, 2)]:
         write([(key_index.row_key(LOG, b"k"), b"".join(map(key_index.ENTRY.pack, entries)))])
-        for read in (topic.get, topic.read, topic.tail, partial(topic.read, start=1)):
-            agreed(partial(read, key=b"k"))
+        for read in reads:
+            with contextlib.suppress(errors.CorruptRecordError):
+                assert set(read(key=b"k")) <= {None, *stored_records}
 
 
 def test_a_changed_catalog(store: Store, topic: Any, lookup: Lookup) -> None:
@@ -234,7 +198,7 @@ def test_a_changed_catalog(store: Store, topic: Any, lookup: Lookup) -> None:
         with pytest.raises(errors.TopicSettingsError):
             topic.get(b"k")
     topic.alter(key_index=True)
-    assert lookup() == in_c(lookup)
+    assert lookup().value == b"c"
     store.delete_topic("t")
     with pytest.raises(errors.UnknownTopicError):
         lookup()
@@ -253,34 +217,34 @@ def test_a_truncated_file(store: Store, lookup: Lookup) -> None:
     contents = file.read_bytes()
 
     os.truncate(file, byte)
-    outcome = agreed(lookup)
+    with pytest.raises(errors.CorruptRecordError):
+        lookup()
     file.write_bytes(contents)
 
-    assert outcome[0] is errors.CorruptRecordError
 
-
-def test_a_read_is_repeated_if_a_segment_has_changed(store: Store, lookup: Lookup) -> None:
+def test_a_segment_is_opened_again_after_a_change(store: Store, lookup: Lookup) -> None:
     journal = engine_of(store).journal
     changes = journal.segments.changes
 
     def change_segments() -> None:
         changes[0] += 1
 
-    # First while C reads a segment that was open before, and then while Python reads one that it has just opened.
+    # First while the segment is open from an earlier lookup, and then just after the lookup has opened it.
     change_segments()
     with mock.patch.object(journal.segments, "open", wraps=journal.segments.open) as open_segment:
-        assert in_c(lookup).value == b"c"
+        assert lookup().value == b"c"
         assert open_segment.call_count == 1
 
         with after_opening(store, change_segments):
-            assert in_c(lookup).value == b"c"
+            assert lookup().value == b"c"
+        assert lookup().value == b"c"
         assert open_segment.call_count == 3
 
 
 def test_a_platform_without_maps(store: Store, lookup: Lookup) -> None:
     engine_of(store).journal._release()
     with mock.patch.object(disk, "MAPS_PIN_SPACE", new=True):
-        assert in_c(lookup).value == b"c"
+        assert lookup().value == b"c"
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError, ValueError])
@@ -297,26 +261,36 @@ def test_a_signal_handler_cannot_read_and_closes_after_the_call(store: Store, to
             topic.get(b"k")
         store.close()
 
+    opened = engine_of(store).index
+    begin = opened.begin
+
+    def begin_after_signal() -> Any:
+        signal.raise_signal(signal.SIGINT)
+        return begin()
+
     before = signal.signal(signal.SIGINT, handler)
     try:
-        with mock.patch("kafkalite.storage.engine.current_budget", partial(signal.raise_signal, signal.SIGINT)):
-            assert in_c(lambda: topic.get(b"k")).value == b"c"
+        with mock.patch.object(opened, "begin", begin_after_signal):
+            assert topic.get(b"k").value == b"c"
     finally:
         signal.signal(signal.SIGINT, before)
     assert not engine_of(store).is_open
 
 
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_the_budget_is_charged_alike(store: Store, topic: Any, is_strict: bool) -> None:
-    def charged(read: Lookup, entries: int, size: int) -> Any:
-        budget = Budget(entries, size, is_strict=is_strict)
-        return budget.run(read), budget.entries, budget.decompressed_bytes
+def test_a_page_charges_its_records_and_headers_to_the_budget(store: Store, topic: Any) -> None:
+    budget = Budget(100, 1000)
 
-    page = partial(table.history, engine_of(store), topic._topic_source, KeyRange(b"k", lambda _: 0))
-    assert in_c(partial(charged, page, 100, 1000))[1] == 94
-    for read in (page, partial(topic.get, b"k"), lambda: list(topic.read())):
-        for limits in [(entries, 1000) for entries in range(8)] + [(100, size) for size in range(0, 80, 10)]:
-            agreed(partial(charged, read, *limits))
+    budget.run(partial(table.history, engine_of(store), topic._topic_source, KeyRange(b"k", lambda _: 0)))
+
+    assert budget.entries == 94
+
+
+def test_a_spent_budget_ends_a_page_after_its_first_record(store: Store, topic: Any) -> None:
+    budget = Budget(1, 1000)
+
+    page = budget.run(partial(table.history, engine_of(store), topic._topic_source, KeyRange(b"k", lambda _: 0)))
+
+    assert page.start == 1
 
 
 @pytest.mark.real_time

@@ -1,23 +1,26 @@
-"""Commits through the C module, with real kills, signals and forks."""
+"""Single appends, with real kills, signals and forks."""
 
 import contextlib
+import gc
 import itertools
 import os
 import random
 import signal
+import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import kafkalite
-from kafkalite import accelerator
+from kafkalite.api.framework import append_atomically
 from kafkalite.api.store import engine_of
-from tests.kit import budget, procs, random_commits
+from kafkalite.system import disk
+from tests.kit import budget, procs
+from tests.kit.manual_clock import ManualClock
 from tests.unit.storage import kit
-
-pytestmark = pytest.mark.needs("accelerator")
 
 
 def count_up(path: str) -> None:
@@ -34,7 +37,7 @@ def count_up(path: str) -> None:
 
 @pytest.mark.parametrize("durability", ["commit", "none"])
 @pytest.mark.parametrize("budget_s", [0, pytest.param(5, marks=pytest.mark.full)])
-def test_processes_with_and_without_c_share_a_store_under_kills(
+def test_processes_that_append_conditionally_share_a_store_under_kills(
     path: Path, seed: int, durability: Any, budget_s: int
 ) -> None:
     chance = random.Random(seed)
@@ -42,17 +45,16 @@ def test_processes_with_and_without_c_share_a_store_under_kills(
     with kafkalite.connect(path, durability=durability) as store, contextlib.ExitStack() as stack:
         topic = store.topic("counters", key=str, value=int, key_index=True, partitions=2)
 
-        def start(number: int) -> procs.Child:
-            environment = {"KAFKALITE_PURE_PYTHON": str(number % 2)}
-            return stack.enter_context(procs.function(f"{__name__}:count_up", str(path), env=environment))
+        def start() -> procs.Child:
+            return stack.enter_context(procs.function(f"{__name__}:count_up", str(path)))
 
-        writers = [start(number) for number in range(3)]
-        for number in budget.rounds(budget_s, at_least=4):
+        writers = [start() for _ in range(3)]
+        for _ in budget.rounds(budget_s, at_least=4):
             writers[0].wait_for("stored")
             time.sleep(chance.random() / 10)
             writers[0].kill()
             acknowledged += writers.pop(0).lines[1:]
-            writers.append(start(3 + number))
+            writers.append(start())
         stack.close()
         records = list(topic.read())
         stored = {
@@ -92,7 +94,6 @@ def commit_under_interrupts(path: str) -> None:
                 engine.commit(operation)
             count += 1
         assert kit.values(store) == [b"%d" % number for number in range(count)]
-        assert accelerator.c.counts()["commits"][0] > count * 0.9
     print("done")
 
 
@@ -101,9 +102,8 @@ def append_in_a_child(path: str) -> None:
         topic = store.topic("t")
         topic.append(b"0"), topic.append(b"1")
         if not (pid := os.fork()):
-            before = accelerator.c.counts()["records"]
             topic.append(b"2"), topic.append(b"3")
-            os._exit(accelerator.c.counts()["records"] != (before[0] + 1, before[1] + 1))
+            os._exit(0)
         assert os.waitpid(pid, 0)[1] == 0
         topic.append(b"4")
         assert kit.values(store) == [b"0", b"1", b"2", b"3", b"4"]
@@ -117,7 +117,7 @@ def test_an_interrupted_operation_that_is_committed_again_is_stored_once(path: P
 
 
 @pytest.mark.needs("fork")
-def test_a_forked_child_declines_until_it_has_reopened_the_store(path: Path) -> None:
+def test_a_forked_child_appends_between_its_parents_appends(path: Path) -> None:
     with procs.function(f"{__name__}:append_in_a_child", str(path)) as child:
         child.wait_for("done")
 
@@ -128,22 +128,71 @@ import sys, kafkalite
 with kafkalite.connect(sys.argv[1]) as store:
     for _ in range(3):
         store.topic("t").append(b"x")
-print(*(kafkalite.accelerator.c.counts()[kind][0] for kind in ("records", "flushes", "commits")))
+    print(*(record.offset for record in store.topic("t").read()))
 """
 
 
-def test_under_gevent_only_python_takes_locks(path: Path) -> None:
+def test_appends_work_under_gevent(path: Path) -> None:
     pytest.importorskip("gevent")
     with procs.python(GEVENT, str(path)) as child:
-        child.wait_for("0 0 2")
+        child.wait_for("0 1 2")
+
+
+WARM_UP_ROUNDS = 300
+CALLS_PER_ROUND = 12
+
+
+def fail_at(failing_point: str, fault_point: str) -> None:
+    if fault_point == failing_point:
+        raise kit.Killed
+
+
+def commit_in_every_way(store: kafkalite.Store, topic: kafkalite.Topic[Any, Any]) -> None:
+    """Make calls that succeed, that are refused, and that fail in each step."""
+    offset = topic.append(b"v", key=b"k", headers={"name": b"header"}).offset
+    topic.append_many([b"v", None], keys=[b"k", b"k"], expected_key_offset=offset)
+    append_atomically(store, ((topic, b"k", b"v", None), (topic, b"k", None, None)))
+
+    with contextlib.suppress(kafkalite.OffsetConflictError):
+        append_atomically(store, ((topic, b"k", b"v", None), (topic, b"k", None, offset)))
+    with contextlib.suppress(kafkalite.OffsetConflictError):
+        topic.append(b"v", key=b"k", expected_key_offset=offset)
+    with contextlib.suppress(kafkalite.errors.SerializationError):
+        topic.append(b"v", headers=[("\ud800", b"v")])
+
+    for fault_point, call in (
+        ("write", lambda: topic.append(b"v", key=b"k")),
+        ("index commit", lambda: topic.append_many([b"v"], keys=[b"k"])),
+        ("published", store.flush),
+    ):
+        disk.on_fault_point = partial(fail_at, fault_point)
+        with contextlib.suppress(kit.Killed):
+            call()
+        disk.on_fault_point = None
+
+    topic.append(b"v", key=b"k")
+    store.flush()
 
 
 def print_leaked(path: str, calls: int) -> None:
-    print(random_commits.leaked(Path(path), calls))
+    """Print by how many blocks the memory grows during about `calls` commits."""
+    with ManualClock().installed(), kafkalite.connect(path, durability="none") as store:
+        topic = store.topic("t", key_index=True, partitions=2)
+        # Starting the first new segment imports modules, whose memory would look like a leak.
+        topic.append_many([bytes(900_000)] * 2)
+
+        def blocks_after(rounds: int) -> int:
+            for _ in range(rounds):
+                commit_in_every_way(store, topic)
+            gc.collect()
+            return sys.getallocatedblocks()
+
+        blocks_before = blocks_after(WARM_UP_ROUNDS)
+        print(blocks_after(calls // CALLS_PER_ROUND) - blocks_before)
 
 
 @pytest.mark.parametrize("calls", [20_000, pytest.param(1_000_000, marks=pytest.mark.release)])
-def test_commits_leak_no_memory_or_reference(tmp_path: Path, calls: int) -> None:
+def test_commits_leak_no_memory(tmp_path: Path, calls: int) -> None:
     """The counts are those of the whole process, so the threads and garbage of earlier tests must not be in it."""
     with procs.function(f"{__name__}:print_leaked", tmp_path / "s.klite", calls) as child:
         (leaked,) = child.succeed(timeout=600)

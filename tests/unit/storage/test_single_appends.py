@@ -1,10 +1,12 @@
-"""Commits through the C module keep the invariants of the Python version."""
+"""A single append, when its commit is interrupted, fails, or meets an unusual state of the store."""
 
 import asyncio
 import contextlib
 import errno
+import itertools
+import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -12,7 +14,6 @@ from unittest.mock import Mock
 import pytest
 
 import kafkalite
-from kafkalite import accelerator
 from kafkalite.api.framework import append_atomically
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append, Priority
@@ -27,27 +28,15 @@ from kafkalite.system import clock, disk, lifecycle, processes
 from kafkalite.system.locks import is_free_within
 from kafkalite.system.shared_page import LONG_AGO
 from tests.conftest import OpenStore
-from tests.kit import random_commits
 from tests.kit.manual_clock import ManualClock
-from tests.unit.aio.kit import soon
 from tests.unit.storage import kit
 from tests.unit.storage.kit import LOG, Fault
-
-pytestmark = pytest.mark.needs("accelerator")
 
 Topic = kafkalite.Topic[Any, Any]
 
 
-@contextlib.contextmanager
-def accepted(**expected: int) -> Iterator[None]:
-    """Assert how many calls of these kinds C accepts during the block."""
-    before = accelerator.c.counts()
-    yield
-    assert {kind: accelerator.c.counts()[kind][0] - before[kind][0] for kind in expected} == expected
-
-
 def used(store: kafkalite.Store, **options: Any) -> Topic:
-    """Return a topic with one record. The first append after a change of the catalog is Python's."""
+    """Return a topic with one record, so that the committer has seen its log and its settings."""
     topic: Topic = store.topic("t", key_index=True, **options)
     topic.append(b"first", key=b"k")
     return topic
@@ -68,39 +57,38 @@ def topic(store: kafkalite.Store) -> Topic:
     return used(store)
 
 
-@pytest.mark.parametrize("durability", ["none", "commit"])
-@pytest.mark.parametrize("count", [1500, pytest.param(25_000, marks=pytest.mark.release)])
-def test_random_operations_give_the_same_journal_rows_and_results(
-    path: Path, seed: int, count: int, durability: str
-) -> None:
-    random_commits.compare(path, seed, count, durability)
-
-
-def test_ordinary_calls_are_accepted(store: kafkalite.Store, topic: Topic) -> None:
+def test_appends_with_each_option_are_stored(store: kafkalite.Store, topic: Topic) -> None:
     typed = store.topic("t", key=str, value=dict[str, int])
-    with accepted(records=3, commits=1, flushes=4):
-        topic.append(None, key=b"k", expected_key_offset=0)
-        typed.append({"a": 1}, key="k", headers={"h": b"1"}, expected_key_offset=-1, expected_end_offset=2)
-        topic.append(bytearray(2), key=b"", partition=0, timestamp_ms=1)
-        topic.append_many([b"a", b"b"], keys=[b"k", b"k"], expected_key_offset=2)
+
+    topic.append(None, key=b"k", expected_key_offset=0)
+    typed.append({"a": 1}, key="k", headers={"h": b"1"}, expected_key_offset=-1, expected_end_offset=2)
+    topic.append(bytearray(2), key=b"", partition=0, timestamp_ms=1)
+    topic.append_many([b"a", b"b"], keys=[b"k", b"k"], expected_key_offset=2)
+
+    records = list(topic.read())
+    assert [record.value for record in records] == [b"first", None, b'{"a":1}', bytes(2), b"a", b"b"]
+    assert [record.key for record in records] == [b"k", b"k", b"k", b"", b"k", b"k"]
+    assert records[2].headers == (("h", b"1"),)
+    assert records[3].timestamp_ms == 1
 
 
-def test_a_declined_record_is_serialized_once(topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(topic._encoder, "serialize_value", serialize := Mock(return_value=bytes(100_000)))
-    with accepted(records=0):
-        topic.append("large", key=b"k")
-    serialize.assert_called_once()
+def test_a_large_value_is_serialized_once(store: kafkalite.Store) -> None:
+    serde = Mock(spec=["serialize", "deserialize"])
+    serde.serialize.return_value = bytes(100_000)
+
+    store.topic("t", value=serde).append("large", key=b"k")
+
+    serde.serialize.assert_called_once()
 
 
-def test_an_operation_is_done_before_any_python_code_can_be_interrupted(
+def test_an_operation_is_done_before_the_maintenance_after_it_is_interrupted(
     engine: Engine, topic: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(engine.committer, "_plan_maintenance", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(engine.index, "check_readers", Mock(side_effect=KeyboardInterrupt))
     operations = [kit.append(b"x") for _ in range(READER_CHECK_INTERVAL)]
-    with accepted(commits=len(operations)):
-        with pytest.raises(KeyboardInterrupt):
-            list(map(engine.commit, operations))
+    with pytest.raises(KeyboardInterrupt):
         list(map(engine.commit, operations))
+    list(map(engine.commit, operations))
     assert [operation.offsets[0] for operation in operations] == [record.offset for record in topic.read(start=1)]
     monkeypatch.undo()
 
@@ -109,37 +97,52 @@ def append_two(store: kafkalite.Store, topic: Topic) -> None:
     append_atomically(store, ((topic, b"k", b"x", 0), (topic, b"other", b"x", None)))
 
 
-@pytest.mark.parametrize("at", range(1, 6))
-@pytest.mark.parametrize("error", [KeyboardInterrupt, lambda: OSError(errno.EIO, "injected")])
-def test_an_atomic_append_has_the_same_outcome_after_a_fault(
-    open_store: OpenStore,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    manual_clock: ManualClock,
-    at: int,
-    error: Any,
-) -> None:
-    outcomes = []
-    for with_c in True, False:
-        monkeypatch.setattr(accelerator, "is_enabled", with_c)
-        store = open_store(tmp_path / f"{with_c}.klite")
-        topic = used(store)
-        failure = None  # A failed flush is repeated, so the call may succeed.
-        try:
-            with Fault(at, error) as fault:
-                append_two(store, topic)
-        except (KeyboardInterrupt, OSError, KafkaliteError) as raised:
-            failure = repr(raised)
-        manual_clock.advance(2)
-        outcomes.append((fault.fault_points, failure, kit.values(store)))
+def append_one(_: kafkalite.Store, topic: Topic) -> None:
+    topic.append(b"x", key=b"k")
 
-    assert outcomes[0] == outcomes[1]
+
+def disk_error() -> OSError:
+    return OSError(errno.EIO, "injected")
+
+
+STEPS = ["write", "index commit", "flush", "flushed", "published"]
+"""The fault points of a flushed append. It is committed once the second has passed."""
+
+
+@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("error", [KeyboardInterrupt, kit.Killed, disk_error])
+@pytest.mark.parametrize(("append", "values"), [(append_one, [b"x"]), (append_two, [b"x", b"x"])], ids=["one", "two"])
+def test_a_fault_stores_nothing_before_the_commit_and_everything_after_it(
+    store: kafkalite.Store,
+    topic: Topic,
+    manual_clock: ManualClock,
+    step: str,
+    error: Callable[[], BaseException],
+    append: Callable[[kafkalite.Store, Topic], None],
+    values: list[bytes],
+) -> None:
+    number = STEPS.index(step) + 1
+    expected_values = [b"first"] if step in ("write", "index commit") else [b"first", *values]
+    expectation: contextlib.AbstractContextManager[object] = pytest.raises(type(error()))
+    if error is disk_error and step == "flush" and append is append_two:
+        expectation = contextlib.nullcontext()  # An atomic append repeats a failed flush.
+    elif error is disk_error and step in ("write", "flush"):
+        expectation = pytest.raises(StoreFailedError)
+
+    with Fault(number, error) as fault, expectation:
+        append(store, topic)
+
+    assert fault.fault_points[:number] == STEPS[:number]
+    assert not lifecycle._held_locks()
+    manual_clock.advance(2)
+    assert kit.values(store) == expected_values
+    assert topic.append(b"y", key=b"k").offset == len(expected_values)
 
 
 def test_an_atomic_append_that_cannot_be_flushed_has_an_unknown_outcome(
     store: kafkalite.Store, topic: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with monkeypatch.context() as patch, accepted(records=1):
+    with monkeypatch.context() as patch:
         patch.setattr(disk, "flush", Mock(side_effect=OSError(errno.EIO, "injected")))
         with pytest.raises(kafkalite.errors.OutcomeUnknownError):
             append_two(store, topic)
@@ -158,35 +161,7 @@ def test_an_atomic_append_does_not_bypass_a_transaction(store: kafkalite.Store, 
         append_two(store, topic)
 
 
-@pytest.mark.parametrize("at", range(1, 6))
-@pytest.mark.parametrize("error", [KeyboardInterrupt, kit.Killed, lambda: OSError(errno.EIO, "injected")])
-def test_a_fault_at_each_step_has_the_same_effect(
-    open_store: OpenStore,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    manual_clock: ManualClock,
-    at: int,
-    error: Any,
-) -> None:
-    outcomes = []
-    for with_c in True, False:
-        monkeypatch.setattr(accelerator, "is_enabled", with_c)
-        store = open_store(tmp_path / f"{with_c}.klite")
-        topic = used(store)
-        with (
-            Fault(at, error) as fault,
-            pytest.raises((KeyboardInterrupt, kit.Killed, OSError, KafkaliteError)) as raised,
-        ):
-            topic.append(b"x", key=b"k")
-        assert not lifecycle._held_locks()
-        manual_clock.advance(2)
-        outcomes.append(
-            (fault.fault_points, repr(raised.value), kit.values(store), topic.append(b"y", key=b"k").offset)
-        )
-    assert outcomes[0] == outcomes[1]
-
-
-def test_it_holds_pythons_locks_and_uses_the_current_index(
+def test_the_commit_and_the_flush_each_hold_only_their_own_locks(
     engine: Engine, topic: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = []
@@ -199,15 +174,15 @@ def test_it_holds_pythons_locks_and_uses_the_current_index(
         )
         return begin(*arguments)
 
-    with monkeypatch.context() as patch, accepted(records=1, flushes=1):
+    with monkeypatch.context() as patch:
         patch.setattr(engine.index, "begin", watched)
         topic.append(b"x", key=b"k")
     assert held == [[True, False, False], [False, True, True]]
 
 
-def test_it_leaves_the_lock_of_another_thread_alone(engine: Engine, topic: Topic) -> None:
+def test_an_append_leaves_the_lock_of_another_thread_alone(engine: Engine, topic: Topic) -> None:
     thread = threading.Thread(target=topic.append, args=(b"x",))
-    with accepted(records=0), kit.held_by_thread(engine.locks.write):
+    with kit.held_by_thread(engine.locks.write):
         thread.start()
         while not engine.committer.has_queued and thread.is_alive():
             thread.join(0.001)
@@ -216,10 +191,10 @@ def test_it_leaves_the_lock_of_another_thread_alone(engine: Engine, topic: Topic
     thread.join()
 
 
-def test_it_waits_for_another_process_in_python(
+def test_an_append_waits_for_another_process(
     store: kafkalite.Store, topic: Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with contextlib.ExitStack() as other, accepted(records=1):
+    with contextlib.ExitStack() as other:
         other.enter_context(kit.busy(store))
         monkeypatch.setattr(clock, "sleep", sleep := Mock(side_effect=lambda _: other.close()))
         topic.append(b"x", key=b"k")
@@ -232,11 +207,10 @@ def test_a_call_under_its_own_lock_is_refused(engine: Engine, topic: Topic, lock
         with pytest.raises(InterruptedCallError):
             topic.append(b"x", key=b"k")
 
-    with accepted(records=0, commits=0):
-        if lock == "reading":
-            engine.read(lambda _: interrupt())
-        else:
-            getattr(engine.locks, lock).holding(1, interrupt)
+    if lock == "reading":
+        engine.read(lambda _: interrupt())
+    else:
+        getattr(engine.locks, lock).holding(1, interrupt)
 
 
 def test_the_interval_flush_and_wakeups_follow(
@@ -248,8 +222,7 @@ def test_the_interval_flush_and_wakeups_follow(
     manual_clock.advance(5)
     monkeypatch.setattr(engine.wakeup, "_send", send := Mock())
     engine.wakeup.page.arm(LOG)
-    with accepted(records=1):
-        topic.append(b"x", key=b"k")
+    topic.append(b"x", key=b"k")
     send.assert_called_once_with([LOG])
     assert engine.positions().durable < engine.positions().tail
     manual_clock.advance(store.settings["flush_interval_ms"] / 1000)
@@ -274,25 +247,22 @@ def test_readers_checkpoints_and_the_next_segment_are_attended_to(
         getattr(calls, name).side_effect = getattr(owner, name)
         monkeypatch.setattr(owner, name, getattr(calls, name))
 
-    with accepted(records=320):
-        for _ in range(320):
-            topic.append(b"x", key=b"k")
+    for _ in range(320):
+        topic.append(b"x", key=b"k")
     assert calls.check_readers.call_count == 5
     assert calls.checkpoint_later.call_count == 32
 
     # The next segment is prepared once more than half of this one is used.
     while (now := engine.positions()).tail % 2**32 <= now.segment_size // 2:
         calls.prepare_later.assert_not_called()
-        with accepted(records=1):
-            topic.append(bytes(9000), key=b"k")
+        topic.append(bytes(9000), key=b"k")
     calls.prepare_later.assert_called_once()
 
 
 def test_a_cleaned_log_is_marked_as_changed_again(engine: Engine, topic: Topic) -> None:
     mark = ledger.key_of(ledger.CHANGED, LOG)
     engine.locks.write.holding(1, engine.index.write, index.put_rows, [(mark, None)])
-    with accepted(records=1):
-        topic.append(b"x", key=b"k")
+    topic.append(b"x", key=b"k")
     assert engine.read(lambda snapshot: snapshot.lmdb_transaction.get(mark)) == b""
 
 
@@ -321,10 +291,11 @@ UNUSUAL: dict[str, Callable[[Engine, Topic], object]] = {
 
 
 @pytest.mark.parametrize("case", UNUSUAL)
-def test_it_leaves_to_python(store: kafkalite.Store, engine: Engine, topic: Topic, case: str) -> None:
+def test_an_append_is_stored_in_an_unusual_state(
+    store: kafkalite.Store, engine: Engine, topic: Topic, case: str
+) -> None:
     UNUSUAL[case](engine, topic)
-    with accepted(records=0):
-        offset = topic.append(b"last", key=b"k").offset
+    offset = topic.append(b"last", key=b"k").offset
     engine.committer.leadership = None
     assert kit.values(store)[offset:] == [b"last"]
 
@@ -345,8 +316,7 @@ def test_a_key_whose_record_is_at_offset_zero_exists(topic: Topic) -> None:
     with pytest.raises(OffsetConflictError):
         topic.append(b"x", key=b"k", expected_key_offset=-1)
 
-    with accepted(records=1):
-        topic.append(b"x", key=b"k", expected_key_offset=0)
+    topic.append(b"x", key=b"k", expected_key_offset=0)
 
 
 def test_a_key_whose_record_is_at_the_log_start_offset_exists(engine: Engine, topic: Topic) -> None:
@@ -354,27 +324,18 @@ def test_a_key_whose_record_is_at_the_log_start_offset_exists(engine: Engine, to
     remove_before(engine, {LOG: start})
 
     # The key of the record just before the start no longer exists.
-    with accepted(records=1):
-        topic.append(b"x", key=b"k", expected_key_offset=-1)
+    topic.append(b"x", key=b"k", expected_key_offset=-1)
 
     with pytest.raises(OffsetConflictError):
         topic.append(b"x", key=b"at the start", expected_key_offset=-1)
 
-    with accepted(records=1):
-        topic.append(b"x", key=b"at the start", expected_key_offset=start)
+    topic.append(b"x", key=b"at the start", expected_key_offset=start)
 
 
 def test_an_abandoned_flush_is_written_again(engine: Engine, topic: Topic, monkeypatch: pytest.MonkeyPatch) -> None:
     engine.wakeup.page.set_flush_due(LONG_AGO)
     monkeypatch.setattr(Journal, "write_again", again := Mock())
-    assert (
-        accelerator.c.flush(
-            engine.committer.fixed, engine.flusher, engine.commit(kit.append(b"x"), waits=False).end, None
-        )
-        is None
-    )
-    with accepted(flushes=0):
-        topic.append(b"x", key=b"k")
+    topic.append(b"x", key=b"k")
     again.assert_called_once()
 
 
@@ -387,17 +348,8 @@ def test_a_flush_covers_the_earlier_segment(
     _fill_segment(engine, topic)
     engine.commit(kit.append(bytes(500)), waits=False)
     monkeypatch.setattr(disk, "flush", flush := Mock(wraps=disk.flush))
-    with accepted(records=1, flushes=1):
-        topic.append(b"x", key=b"k")
+    topic.append(b"x", key=b"k")
     assert len({call.args for call in flush.mock_calls}) == 2
-
-
-@pytest.mark.parametrize("name", ["write", "_pwritev"])
-def test_it_uses_replaced_functions_of_the_disk(topic: Topic, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    monkeypatch.setattr(disk, name, replaced := Mock(wraps=getattr(disk, name)))
-    with accepted(records=1):
-        topic.append(b"x", key=b"k")
-    replaced.assert_called_once()
 
 
 @pytest.mark.parametrize("fill", [b"\0", b"\x7f", b"\xff"])
@@ -410,51 +362,44 @@ def test_it_uses_replaced_functions_of_the_disk(topic: Topic, monkeypatch: pytes
     ],
     ids=["key", "log", "batch"],
 )
-def test_damaged_rows_have_the_same_effect(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, row: bytes, fill: bytes
-) -> None:
-    outcomes: dict[bool, list[object]] = {True: [], False: []}
-    for with_c, results in outcomes.items():
-        monkeypatch.setattr(accelerator, "is_enabled", with_c)
-        store = kafkalite.connect(tmp_path / f"{with_c}.klite")
-        topic = used(store)
-        engine = engine_of(store)
-        for size in 0, 1, 8, 9, 19, 20, 24, 25, 256, 264, 5000:
-            for expected in None, -1, 0:
-                engine.locks.write.holding(1, engine.index.write, index.put_rows, [(row, fill * size)])
-                try:
-                    results.append(topic.append(b"x", key=b"k", expected_key_offset=expected))
-                except Exception as error:  # any, if it is the same
-                    results.append(repr(error))
-                results.append(engine.read(lambda now: list(index.rows(now.lmdb_transaction, index.HISTORY))))
-        kit.abandon(store)
-    assert outcomes[True] == outcomes[False]
+def test_an_append_that_fails_on_a_damaged_row_commits_nothing(tmp_path: Path, row: bytes, fill: bytes) -> None:
+    store = kafkalite.connect(tmp_path / "s.klite")
+    topic = used(store)
+    engine = engine_of(store)
+    failure_count = 0
+
+    for size, key_offset in itertools.product([0, 1, 8, 9, 19, 20, 24, 25, 256, 264, 5000], [None, -1, 0]):
+        engine.locks.write.holding(1, engine.index.write, index.put_rows, [(row, fill * size)])
+        tail = engine.positions().tail
+        try:
+            topic.append(b"x", key=b"k", expected_key_offset=key_offset)
+        except (KafkaliteError, IndexError, struct.error):
+            failure_count += 1
+            assert engine.positions().tail == tail
+        else:
+            assert engine.positions().tail > tail
+        assert not lifecycle._held_locks()
+
+    kit.abandon(store)
+    assert failure_count
 
 
 @pytest.mark.real_time
-def test_the_event_loop_appends_only_what_need_not_wait(tmp_path: Path) -> None:
+def test_an_asyncio_append_lets_other_tasks_run_and_keeps_its_order(tmp_path: Path) -> None:
     async def main() -> None:
-        async with kafkalite.aio.connect(tmp_path / "durable.klite") as store:
-            topic = await store.topic("t")
-            await topic.append(b"first")
-            with accepted(records=0, commits=1):
-                await topic.append(b"x")
         async with kafkalite.aio.connect(tmp_path / "s.klite", durability="none") as store:
             topic = await store.topic("t")
             await topic.append(b"first")
-            await soon(lambda: store._appender.is_idle)
             asyncio.get_running_loop().call_soon(other := Mock())
-            with accepted(records=1):
-                await topic.append(b"in the loop")
+            await topic.append(b"at once")
             other.assert_called_once()
 
-            with accepted(records=0):
-                with kit.busy(store._sync):
-                    waiting = asyncio.create_task(topic.append(b"in a thread"))
-                    await asyncio.sleep(0)
-                later = await topic.append(b"after it")
-                earlier = await waiting
-                assert later.offset == 3
-                assert earlier.offset == 2
+            with kit.busy(store._sync):
+                waiting = asyncio.create_task(topic.append(b"after waiting"))
+                await asyncio.sleep(0)
+            later = await topic.append(b"after it")
+            earlier = await waiting
+            assert later.offset == 3
+            assert earlier.offset == 2
 
     asyncio.run(main())
