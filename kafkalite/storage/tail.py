@@ -87,10 +87,6 @@ class Tail:
         if self.catalog != self.settings_version:
             self._read_settings(transaction)
 
-    def forget(self) -> None:
-        """Have the next commit `read`, whatever its number. A compact copy of the index numbers from 1 again."""
-        self.next_transaction_id = NO_TRANSACTION
-
     def _read_settings(self, transaction: lmdb.Transaction) -> None:
         self.settings = config.defaults("store") | (index.fact(transaction, "store") or {})
         self.publishes_at_once = self.settings["durability"] != "commit"

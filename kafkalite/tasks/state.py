@@ -5,7 +5,7 @@
 A topic may contain anything, so a state that is not valid is read as a failed task.
 """
 
-import secrets
+import os
 import traceback
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any, Final, Literal
@@ -165,7 +165,7 @@ def new_state(name: str, arguments: bytes, **options: Any) -> TaskState:
     run_after = options.get("run_after")
     if run_after is not None:
         options["run_after"] = EPOCH + timedelta(seconds=run_after.timestamp())
-    state = TaskState(secrets.token_hex(16), name, now(), arguments=limited(arguments, "the arguments"), **options)
+    state = TaskState(os.urandom(16).hex(), name, now(), arguments=limited(arguments, "the arguments"), **options)
     if not interception.send_hooks:
         return state
 

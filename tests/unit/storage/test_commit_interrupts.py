@@ -10,12 +10,14 @@ from typing import Any, Self
 import pytest
 
 from kafkalite.backend.operation import Append, Operation
-from kafkalite.storage import catalog_changes, commit
+from kafkalite.storage import catalog_changes, commit, commit_group, tail
 from kafkalite.storage.engine import Engine
 from kafkalite.system import disk
 from tests.kit.growth import repeat_every_write
 from tests.unit.storage.commit_kit import FORTY, fill, read
 from tests.unit.storage.kit import LOG, Fault, Killed, append, batch
+
+COMMIT_FILES = {commit.__file__, commit_group.__file__, tail.__file__}
 
 
 def settled(engine: Engine, operations: Sequence[Operation], names: Sequence[bytes]) -> None:
@@ -79,7 +81,7 @@ class Interrupt:
         sys.setprofile(self._before)
 
     def _moment(self, frame: FrameType, event: str, function: Any) -> None:
-        if frame.f_code.co_filename == commit.__file__ and event in ("call", "c_return"):
+        if frame.f_code.co_filename in COMMIT_FILES and event in ("call", "c_return"):
             self.moments += 1
             if self.moments == self._at:
                 self.where = f"{frame.f_code.co_name}, line {frame.f_lineno}, {event} {function}"

@@ -41,11 +41,31 @@ def test_no_append_to_an_unlinked_file_is_acknowledged(
     remove(victim)
     if is_replaced:
         copy.rename(victim)
+    if durability == "interval":  # The next flush notices it.
+        with pytest.raises(StoreGoneError, match="restore a backup"):
+            store.flush()
+
     for value in (b"lost", b"again", bytes(600_000)):  # the last one needs another segment
         with pytest.raises(StoreGoneError, match="restore a backup"):
             store.topic("t").append(value)
     with contextlib.suppress(StoreGoneError):
         store.close()
+
+
+def test_appends_stop_once_the_background_flush_has_found_the_store_deleted(
+    path: Path, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    with contextlib.suppress(StoreGoneError), kafkalite.connect(path, durability="interval") as store:
+        topic = store.topic("t")
+        store.flush()
+        remove(path)
+        topic.append(b"not flushed yet")
+
+        manual_clock.advance(store.settings["flush_interval_ms"] / 1000 + 1)
+
+        with pytest.raises(StoreGoneError):
+            topic.append(b"refused")
+    assert "was deleted" in caplog.text
 
 
 def test_a_removal_within_one_tick_of_the_file_systems_clock_is_noticed(
