@@ -79,6 +79,9 @@ MEMORY_DIRECTORY = disk.memory_directory()
 MIN_FREE_MEMORY_BYTES = 4 << 30
 LAYOUTS = ("file", "directory", "memory")
 
+EARLIER_COMMIT = "4ff73f8ee1259434005935d2d47902231127fce6"
+"""The commit with which `tests/soak/storage/test_earlier_engine.py` compares this checkout."""
+
 SUPER_USERS = "User:ANONYMOUS;User:admin"
 AUTHORIZER = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
@@ -111,6 +114,11 @@ def _makes_symlinks() -> bool:
     return False
 
 
+def _has_history() -> bool:
+    """An sdist or a shallow clone lacks earlier commits."""
+    return has("git") and _works(("git", "-C", str(TESTS), "cat-file", "-e", EARLIER_COMMIT))
+
+
 class Capability(NamedTuple):
     """A feature that only some platforms have."""
 
@@ -119,6 +127,7 @@ class Capability(NamedTuple):
 
 
 CAPABILITIES = {
+    "history": Capability("the Git history of the checkout", _has_history),
     "fork": Capability("fork", lambda: hasattr(os, "fork")),
     "signals": Capability("POSIX signals", lambda: hasattr(signal, "SIGSTOP")),
     "modes": Capability("file owners and modes", lambda: hasattr(os, "geteuid")),

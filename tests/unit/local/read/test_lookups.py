@@ -261,16 +261,14 @@ def test_a_signal_handler_cannot_read_and_closes_after_the_call(store: Store, to
             topic.get(b"k")
         store.close()
 
-    opened = engine_of(store).index
-    begin = opened.begin
-
-    def begin_after_signal() -> Any:
-        signal.raise_signal(signal.SIGINT)
-        return begin()
+    # This hook is called during the snapshot. A Python function in its place would count as the user's code.
+    engine = engine_of(store)
+    engine.wakeup.page.schedule_changes[0] += 1
+    send_signal = partial(signal.raise_signal, signal.SIGINT)
 
     before = signal.signal(signal.SIGINT, handler)
     try:
-        with mock.patch.object(opened, "begin", begin_after_signal):
+        with mock.patch.object(engine.hooks, "on_delayed_change", send_signal):
             assert topic.get(b"k").value == b"c"
     finally:
         signal.signal(signal.SIGINT, before)
