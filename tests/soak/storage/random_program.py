@@ -1,8 +1,17 @@
-"""Usage: random_program.py STORE SEED STAGE COUNT DURABILITY closed|killed
+"""Usage: random_program.py STORE SEED STAGE COUNT DURABILITY closed|killed all|direct
 
 Runs random operations on a store, and prints a line with the result or the error of each. The clock and all random
 choices are fixed, so two versions of kafkalite that behave alike print the same. Stage 0 creates the store, and a later
 stage continues it. The arguments are mostly ordinary, and sometimes invalid or at a limit.
+
+With `direct`, it has no operations `send` and `consume`. Then the journal is the same too, whereas a producer may cut
+its batches elsewhere, and a group's records describe its process.
+
+The program avoids three things in which the versions differ, and which the API does not specify:
+
+- The partition of a record without a key: they disagree on whether a refused record uses up a partition's turn.
+- Which error a `send` raises for a record that has two defects.
+- Whether a producer with open batches uses a topic's new partitions at once, or from its next batch.
 
 It imports kafkalite and the manual clock from PYTHONPATH, so it may use only what the compared versions both have.
 """
@@ -11,7 +20,7 @@ import os
 import random
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -19,6 +28,7 @@ from typing import Any
 import kafkalite
 from kafkalite.api.framework import append_atomically
 from kafkalite.api.store import engine_of
+from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.system import clock, disk
@@ -63,13 +73,18 @@ ZEROS = re.compile(r"(?:\\x00){20,}")
 class Program:
     """Random operations on a store. Each takes a topic, and returns a result that can be compared by its `repr`."""
 
-    def __init__(self, store: kafkalite.Store, seed: str, stage: int) -> None:
+    def __init__(self, store: kafkalite.Store, seed: str, stage: int, *, is_direct: bool) -> None:
         self.store = store
+        self.is_direct = is_direct
         self.random = random.Random(seed)
         self.topics = {name: open_topic(store, name, stage) for name in TOPICS}
         self.producers = [store.producer(), store.producer(batch_size=400), store.producer(batch_size=4 * MIB)]
         self.sequences = {2 * stage: 0, 2 * stage + 1: SEQUENCE_MODULUS - 20}
         """The next sequence number of each idempotent producer, by its id. The second one soon wraps around."""
+
+    def reseed(self) -> None:
+        """Make the next random ids independent of how many earlier calls have drawn, such as those that failed."""
+        disk.random_bytes = random.Random(self.random.random()).randbytes
 
     # Arguments
 
@@ -182,7 +197,7 @@ class Program:
             if operation.error:
                 outcomes.append(repr(operation.error))
                 continue
-            outcomes.append((operation.offsets, operation.end))
+            outcomes.append(operation.offsets)
             # A repeated batch succeeds too, but with its original offset.
             if operation.offsets[0] >= previous_end:
                 self.sequences[producer_id] = operation.appends[0].batch.base_sequence + len(values)
@@ -211,7 +226,11 @@ class Program:
         ]
         if isinstance(sender, kafkalite.Transaction):
             unusual_options.append({"expected_key_offset": -1})
-        return sender.send(self.mostly(topic, topic.name), value, key=key, **self.mostly({}, *unusual_options))
+
+        options = self.mostly({}, *unusual_options)
+        if options and not padding and topic.name != "typed":
+            return sender.send(topic, b"valid", key=b"key%d" % self.random.randrange(9), **options)
+        return sender.send(self.mostly(topic, topic.name), value, key=key)
 
     def interfere(self, sender: Any, topic: Any) -> object:
         """Do something that changes how later records must be added."""
@@ -224,6 +243,8 @@ class Program:
                 with self.store.autocommit():
                     topic.alter(key_format=self.random.choice(["str", "str", "int"]))
             case 1:
+                if not is_transaction:
+                    sender.flush()
                 with self.store.autocommit():
                     topic.alter(partitions=topic.partition_count + 1)
             case 2:
@@ -240,6 +261,7 @@ class Program:
         padding = self.mostly(0, 40_000)  # Large values reach `max_commit_bytes`.
         for _ in range(self.random.randrange(80)):
             topic = self.random.choice(topics)
+            self.reseed()
             results.append(attempt(partial(self.send_record, sender, topic, padding)))
             if self.mostly(False, True):
                 results.append(attempt(partial(self.interfere, sender, topic)))
@@ -277,13 +299,13 @@ class Program:
             partial(topic.tail, 5),
             lambda: (record for batch in topic.batches(0, start=start) for record in batch),
         ]
-        return list(self.random.choice(reads)())
+        return by_partition(self.random.choice(reads)())
 
     def consume(self, topic: Any) -> object:
         """Read the rest of a topic in a group, and commit the position in one of three ways, or not at all."""
         group_id = f"{topic.name}-{self.random.randrange(2)}"
         with self.store.consumer_group(group_id, topic, enable_auto_commit=False) as group:
-            records = sorted(group.records(until="end"), key=lambda record: (record.partition, record.offset))
+            records = by_partition(group.records(until="end"))
             match self.random.randrange(4):
                 case 0:
                     group.commit()
@@ -326,8 +348,11 @@ class Program:
             self.consume: 4,
             self.maintain: 5,
         }
+        if self.is_direct:
+            del weights[self.send], weights[self.consume]
         (operation,) = self.random.choices(list(weights), list(weights.values()))
         topic = self.random.choice(list(self.topics.values()))
+        self.reseed()
         return f"{operation.__name__} {topic.name} {attempt(partial(operation, topic))!r}"
 
 
@@ -341,12 +366,22 @@ def open_topic(store: kafkalite.Store, name: str, stage: int) -> Any:
     return store.topic(name, create=False)
 
 
+def keyless_partition(encoder: TopicEncoder[Any, Any]) -> int:
+    """Choose one of the topic's original partitions, by the time of the operation."""
+    return clock.now_ms() % TOPICS.get(encoder.state.name, {}).get("partitions", 1)
+
+
 def attempt(call: Callable[[], object]) -> object:
     """Return the result of a call, or its error. Any other kind of exception is a bug, and ends the program."""
     try:
         return call()
     except kafkalite.KafkaliteError as error:
         return error
+
+
+def by_partition(records: Iterable[Any]) -> list[Any]:
+    """Keep only the order within each partition, because the order between them is not specified."""
+    return sorted(records, key=lambda record: record.partition)
 
 
 def outcome_of(result: object) -> object:
@@ -370,14 +405,15 @@ def show_records(store: kafkalite.Store) -> None:
             show(f"records {name} {partition} {list(topic.read(partition))}")
 
 
-def run(path: str, seed: int, stage: int, count: int, *, durability: Any, ending: str) -> None:
+def run(path: str, seed: int, stage: int, count: int, *, durability: Any, ending: str, kinds: str) -> None:
     manual_clock = ManualClock()
     now_ns = START_NS + stage * STAGE_NS
     with manual_clock.installed():
         clock.wall_ns = lambda: now_ns
         disk.random_bytes = random.Random(f"bytes {seed} {stage}").randbytes
+        TopicEncoder.next_keyless_partition = keyless_partition  # type: ignore[method-assign]
         store = kafkalite.connect(path, durability=durability, max_commit_bytes=MIB)
-        program = Program(store, f"{seed} {stage}", stage)
+        program = Program(store, f"{seed} {stage}", stage, is_direct=kinds == "direct")
         show_records(store)
 
         for _ in range(count):
@@ -389,8 +425,9 @@ def run(path: str, seed: int, stage: int, count: int, *, durability: Any, ending
         assert report.ok, report
 
         # The store ends with a member in a group, and with a record that no producer has committed yet.
-        group = store.consumer_group("plain-0", program.topics["plain"], enable_auto_commit=False)
-        group.__enter__().poll(max_records=1)
+        if kinds == "all":
+            group = store.consumer_group("plain-0", program.topics["plain"], enable_auto_commit=False)
+            group.__enter__().poll(max_records=1)
         program.topics["plain"].append(b"last")
         program.producers[0].send(program.topics["plain"], b"pending")
         if ending == "killed":
@@ -399,6 +436,6 @@ def run(path: str, seed: int, stage: int, count: int, *, durability: Any, ending
 
 
 if __name__ == "__main__":
-    path, seed, stage, count, durability, ending = sys.argv[1:]
+    path, seed, stage, count, durability, ending, kinds = sys.argv[1:]
     print(Path(kafkalite.__file__).parents[1])
-    run(path, int(seed), int(stage), int(count), durability=durability, ending=ending)
+    run(path, int(seed), int(stage), int(count), durability=durability, ending=ending, kinds=kinds)

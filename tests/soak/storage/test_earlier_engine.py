@@ -40,11 +40,12 @@ class Program(NamedTuple):
     store_name: str
     seed: int
     durability: str
+    kinds: str = "all"
 
     def run(self, sources: Path, directory: Path, *, stage: int, ending: str) -> list[str]:
         """Run one stage with the kafkalite in `sources`, on the store in `directory`. Return the outcomes."""
         directory.mkdir(parents=True, exist_ok=True)
-        arguments = self.store_name, self.seed, stage, OPERATIONS, self.durability, ending
+        arguments = self.store_name, self.seed, stage, OPERATIONS, self.durability, ending, self.kinds
         command = [sys.executable, "-P", str(PROGRAM), *map(str, arguments)]
         environment = os.environ | {"PYTHONPATH": str(sources)}
         done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
@@ -59,9 +60,23 @@ def assert_same(actual: list[str], expected: list[str]) -> None:
     """Report only the first difference, because the later ones may follow from it."""
     for number, (actual_line, expected_line) in enumerate(zip(actual, expected, strict=True)):
         if actual_line != expected_line:
-            column = len(os.path.commonprefix([actual_line, expected_line]))
+            column = len(os.path.commonprefix([actual_line, expected_line]))  # noqa: RUF071  (not paths)
             excerpt = slice(max(0, column - EXCERPT_LENGTH), column + EXCERPT_LENGTH)
             pytest.fail(f"outcome {number}, {actual_line[:30]}:\n{actual_line[excerpt]}\n{expected_line[excerpt]}")
+
+
+@pytest.mark.parametrize("durability", ["commit", "interval", "none"])
+def test_both_engines_write_the_same_journal(earlier: Path, path: Path, seed: int, durability: str) -> None:
+    for number in range(budget.size(1, release=10)):
+        program = Program(path.name, seed + number, durability, kinds="direct")
+        reference = path.parent / f"reference-{number}"
+        current = path.parent / f"current-{number}"
+
+        expected = program.run(earlier, reference, stage=0, ending="closed")
+        actual = program.run(ROOT, current, stage=0, ending="closed")
+
+        assert_same(actual, expected)
+        assert frames_of(current / path.name) == frames_of(reference / path.name)
 
 
 @pytest.mark.parametrize("ending", ["closed", "killed"])
@@ -78,7 +93,6 @@ def test_both_engines_give_the_same_outcomes_and_continue_each_others_stores(
         actual = program.run(ROOT, downgraded, stage=0, ending=ending)
 
         assert_same(actual, expected)
-        assert frames_of(downgraded / path.name) == frames_of(reference / path.name)
 
         expected = program.run(earlier, reference, stage=1, ending="closed")
         after_upgrade = program.run(ROOT, upgraded, stage=1, ending="closed")
