@@ -227,10 +227,15 @@ class Program:
         if isinstance(sender, kafkalite.Transaction):
             unusual_options.append({"expected_key_offset": -1})
 
+        # A producer keeps to either names or handles, so that it has no open batch when it meets new partitions.
+        target = self.mostly(topic, topic.name)
+        if not isinstance(sender, kafkalite.Transaction):
+            target = topic.name if sender is self.producers[-1] else topic
+
         options = self.mostly({}, *unusual_options)
         if options and not padding and topic.name != "typed":
-            return sender.send(topic, b"valid", key=b"key%d" % self.random.randrange(9), **options)
-        return sender.send(self.mostly(topic, topic.name), value, key=key)
+            return sender.send(target, b"valid", key=b"key%d" % self.random.randrange(9), **options)
+        return sender.send(target, value, key=key)
 
     def interfere(self, sender: Any, topic: Any) -> object:
         """Do something that changes how later records must be added."""
