@@ -67,7 +67,7 @@ def test_the_bytes_are_those_of_another_implementation() -> None:
 
 def test_the_example_of_the_docstring() -> None:
     columns = read("12 00 00 00 02 6b 04 68 69 00")
-    assert columns == Columns(range(100, 101), [1000], [b"k"], [b"hi"], [()])
+    assert columns == Columns(range(100, 101), [1000], [b"k"], [b"hi"], ((),))
 
 
 def test_null_and_empty_differ() -> None:
@@ -87,7 +87,7 @@ def test_header_value_null_and_names_that_repeat() -> None:
 
 def test_numbers_in_more_bytes_than_they_need_are_read() -> None:
     columns = read("18 00 84 80 00 82 80 00 81 00 81 00 00")
-    assert columns == Columns([101], [1002], [None], [None], [()])
+    assert columns == Columns([101], [1002], [None], [None], ((),))
 
 
 @pytest.mark.parametrize(

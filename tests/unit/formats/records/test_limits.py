@@ -77,9 +77,9 @@ def test_whatever_a_producer_writes_is_readable(count: int, each: int) -> None:
 def test_the_limit_applies_to_kafkas_format(count: int, each: int) -> None:
     payload = kafka_v2.pack([b"v"] * count, headers=[(("", b""),) * each] * count)
     plain = envelope.parse(envelope.to_bytes(envelope.seal(payload, count, 1, 1), 0, 0))
-    assert kafka_v2.unpack(plain, payload, with_headers=False)[:4] == kafka_v2.unpack(plain, payload)[:4]
+    assert kafka_v2.decode(plain, payload, with_headers=False)[:4] == kafka_v2.decode(plain, payload)[:4]
     with pytest.raises(CorruptRecordError, match="records and headers"):
-        kafka_v2.unpack(plain._replace(attributes=ZSTD, batch_length=0), payload)
+        kafka_v2.stored_columns(plain._replace(attributes=ZSTD, batch_length=0), payload)
 
 
 def test_more_headers_than_a_producer_now_compresses_stay_readable() -> None:

@@ -61,6 +61,7 @@ def test_absent_columns_come_back_whole() -> None:
         ([None, None, None, None, None], "not a msgpack array"),
         ([[b""], None, None, None, None], "1 values, its header says 2"),
         ([b"ab", None, None, None, None], "values .* match"),
+        (dict.fromkeys(["ab", "c", "d", "e", "f"]), "values .* match"),
         ([{"a": 1, "b": 2}, None, None, None, None], "values .* match"),
         ([[b"", b""], [b""], None, None, None], "keys .* match"),
         ([[b"", b""], b"ab", None, None, None], "keys .* match"),

@@ -128,5 +128,5 @@ def test_a_reader_of_one_record_decodes_one_batch(store: Store) -> None:
             lambda: jobs.poll(max_records=1),
         ):
             functions = cost_of(read).by_function
-            assert native.unpack.__code__ in functions
+            assert native.stored_columns.__code__ in functions
             assert runs.extend.__code__ not in functions
