@@ -61,6 +61,7 @@ class MovingBatches:
         former_segments = itertools.count(-1, -1)
         real_read = Engine.read
         real_batch_row = index.batch_row
+        real_published_batches = index.published_batches
 
         def look_up(snapshot: Snapshot, function: Callable[..., Any], *args: Any) -> Any:
             should_move = thread.failures < self._moves and not _caller_holds_lock()
@@ -77,6 +78,10 @@ class MovingBatches:
                 return row
             return row._replace(position=(thread.former_segment << NUMBER_SHIFT) | (row.position & BYTE_MASK))
 
+        def published_batches(*args: Any) -> list[index.BatchRow]:
+            return [former_row(index.as_batch_row(fields)) for fields in real_published_batches(*args)]
+
+        patch.setattr(index, "published_batches", published_batches)
         patch.setattr(Engine, "read", lambda engine, *args: real_read(engine, look_up, *args))
         patch.setattr(index, "batch_row", lambda *args: former_row(real_batch_row(*args)))
 

@@ -14,6 +14,7 @@ from kafkalite.errors import CorruptRecordError, DeserializationError
 from kafkalite.formats.records import batch, envelope, native, runs
 from kafkalite.formats.records.envelope import NO_TIMESTAMPS
 from kafkalite.local.read.log_reader import LogReader
+from kafkalite.storage.index.index import BatchRow
 from tests.kit.cost import cost_of
 from tests.unit.local.read.runs_kit import mixed_log, rows_of, singles
 from tests.unit.storage.kit import LOG, flip, frames_of
@@ -77,7 +78,8 @@ def test_damage_in_a_run_costs_only_its_batch(store: Store) -> None:
 def test_a_batch_that_has_moved_ends_a_run_and_is_looked_up_again(store: Store) -> None:
     reader = LogReader(engine_of(store), singles(store, 6)._state, 0, 0)
     assert reader.has_next()
-    reader._rows[2] = reader._rows[2]._replace(position=reader._rows[2].position + 8)
+    row = BatchRow(*reader._rows[2])
+    reader._rows[2] = row._replace(position=row.position + 8)
     assert [list(run.columns.offsets) for run in iter(reader.next_run, None)] == [[0, 1, 2], [3, 4, 5]]
 
 
