@@ -158,3 +158,29 @@ def test_a_reader_with_an_old_map_never_gets_a_value_that_imitates_its_frame(
     with path.open("r+b") as file:
         file.seek(start + segment.byte_of(engine.positions().tail))
         file.write(bytes(FIRST_SIZE - segment.byte_of(engine.positions().tail)))
+
+
+def test_a_lookup_never_gets_bytes_from_a_range_that_was_reused_during_its_read(
+    open_store: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The checksums have no secret, so a value in a reused range can imitate the frame that the lookup wants."""
+    store = open_store(tmp_path / "s.klite", durability="none")
+    topic = store.topic("t", key_index=True)
+    topic.append(b"x" * len(FORGED), key=b"k")
+    topic.get(b"k")  # This opens the segment.
+    (genuine,) = frames_of(store.path, FIRST_USER_LOG)
+    batch = native.encode([FORGED], keys=[b"k"], base_timestamp=1)
+    head, _ = frame.encode_batch(batch, FIRST_USER_LOG, 0, 0, frame.COMMIT, 0, 0, genuine.position)
+    real_read = disk.read
+
+    def read_during_reuse(*_: int) -> bytes:
+        monkeypatch.setattr(disk, "read", real_read)
+        engine_of(store).journal.segments.changes[0] += 1
+        return head + batch.payload
+
+    monkeypatch.setattr(disk, "read", read_during_reuse)
+
+    record = topic.get(b"k")
+
+    assert record is not None
+    assert record.value == b"x" * len(FORGED)
