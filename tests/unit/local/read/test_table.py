@@ -10,9 +10,11 @@ import pytest
 from kafkalite import JSON, OffsetConflictError, Store, Topic
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
+from kafkalite.backend.protocols import WouldWaitError
 from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.local.read import table
 from kafkalite.storage.cleaner.compaction import compact
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
@@ -98,10 +100,10 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
             expected.update(updates)
 
     def assert_unchanged() -> None:
-        table = {key: value for key, value in expected.items() if value is not None}
-        assert {record.key: record.value for record in topic.items()} == table
+        live = {key: value for key, value in expected.items() if value is not None}
+        assert {record.key: record.value for record in topic.items()} == live
         latest = {key: topic.get(key) for key in expected if key is not None}
-        assert {key: record.value for key, record in latest.items() if record} == table
+        assert {key: record.value for key, record in latest.items() if record} == live
         assert store.check().ok
 
     for _ in range(3):
@@ -234,3 +236,19 @@ def test_conditional_appends_lose_no_update(store: Store) -> None:
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(add_one, range(90)))
     assert {record.key: record.value for record in topic.items()} == {b"0": 30, b"1": 30, b"2": 30}
+
+
+@pytest.mark.parametrize("compression_type", ["none", "zstd"])
+def test_a_lookup_that_may_not_wait_decodes_only_a_small_batch(store: Store, compression_type: str) -> None:
+    topic = store.topic("t", key_index=True, compression_type=compression_type)
+    topic.append(bytes(table.MAX_QUICK_BYTES // 2), key=b"small")
+    topic.append(bytes(table.MAX_QUICK_BYTES * 10), key=b"large")
+    store.flush()
+
+    def latest(key: bytes, *, may_wait: bool) -> object:
+        return table.latest(engine_of(store), topic._state, key, lambda _: 0, may_wait)
+
+    assert latest(b"small", may_wait=False) is not None
+    assert latest(b"large", may_wait=True) is not None
+    with pytest.raises(WouldWaitError):
+        latest(b"large", may_wait=False)
