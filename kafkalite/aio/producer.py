@@ -17,7 +17,7 @@ records. A failed send holds them back until the program has received its error 
 import asyncio
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import chain
@@ -312,6 +312,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         try:
             self._check_open()
             handle = handle_of(topic)
+            if headers and isinstance(headers, Iterator):
+                headers = header_tuple(headers)  # They are read twice if `buffer_memory` is full.
             if loop is not None and not self._send_queue.places and self._context.can_read_now():
                 try:
                     delivery = self._sync.send(

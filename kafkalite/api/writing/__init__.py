@@ -10,7 +10,9 @@ Modules:
     bulk            reads the columns of `send_many`
     tables          converts the argument of `append_table`
     delays          the arguments and ids of scheduled records
-    topic_view      a topic as one transaction sees it
+
+    transaction_batches  the records of a transaction, and the limit on their size
+    topic_view           a topic as one transaction sees it
 
     unstored_sends  keeps groups from passing an unstored send
     send_owners     which attempt has sent a record

@@ -9,6 +9,7 @@ import pytest
 
 from kafkalite import Store, aio, connect
 from kafkalite.config import KIB, MIB
+from kafkalite.errors import RecordTooLargeError
 
 pytestmark = pytest.mark.store("file")
 
@@ -128,3 +129,53 @@ def test_a_large_write_does_not_defeat_a_small_retention_bytes(store: Store, met
 def test_a_store_with_a_tight_limit_has_small_batches(tmp_path: Path, limit: dict[str, Any]) -> None:
     with connect(tmp_path / "limited.klite", **limit) as store, store.producer() as producer:
         assert producer.settings["batch_size"] == 64 * KIB
+
+
+def test_a_send_to_a_recreated_topic_keeps_the_headers_of_an_iterator(store: Store) -> None:
+    store.topic("t")
+
+    with store.producer() as producer:
+        producer.send("t", b"old").result()
+        store.delete_topic("t")
+        topic = store.topic("t")
+        producer.send("t", b"new", headers=iter([("name", b"value")]))
+
+    assert [record.headers for record in topic.read()] == [(("name", b"value"),)]
+
+
+@pytest.mark.real_time
+def test_an_asyncio_send_that_waits_for_memory_keeps_the_headers_of_an_iterator(path: Path) -> None:
+    async def send_all() -> None:
+        async with aio.connect(path) as store, store.producer(buffer_memory=10) as producer:
+            topic = await store.topic("t", value=str, partitions=len(TEXTS))
+            sends = [producer.send(topic, text, partition=int(text), headers=iter([("name", b"")])) for text in TEXTS]
+            await asyncio.gather(*sends)
+
+    asyncio.run(send_all())
+
+    with connect(path) as store:
+        assert [record.headers for record in store.topic("t", value=str).read()] == [(("name", b""),)] * len(TEXTS)
+
+
+def test_a_send_whose_headers_raise_leaves_no_precondition(store: Store) -> None:
+    topic = store.topic("t", key_index=True)
+    broken_headers = ((str(1 / number), b"") for number in [0])
+
+    with store.transaction() as tx:
+        with pytest.raises(ZeroDivisionError):
+            tx.send(topic, b"refused", key=b"key", headers=broken_headers, expected_key_offset=7)
+        tx.send(topic, b"stored")
+
+    assert [record.value for record in topic.read()] == [b"stored"]
+
+
+def test_a_refused_send_takes_no_room_in_a_transaction(tmp_path: Path) -> None:
+    with connect(tmp_path / "limited.klite", max_commit_bytes=MIB) as store, store.transaction() as tx:
+        topic = store.topic("t", partitions=2)
+        tx.send(topic, bytes(600 * KIB), partition=0)
+        size = tx._batches.bytes
+
+        with pytest.raises(RecordTooLargeError):
+            tx.send(topic, bytes(600 * KIB), partition=1)
+
+        assert tx._batches.bytes == size
