@@ -30,6 +30,8 @@ _LONG = struct.Struct(">q")
 _BYTES = frozenset((bytes,))
 _BYTES_OR_NULL = frozenset((bytes, NoneType))
 _INT = frozenset((int,))
+_encode_text = str.encode
+"""Accepts only text, and ignores a subclass's own `encode`."""
 
 
 class BytesSerde(Immutable, Generic[B]):
@@ -92,10 +94,10 @@ class StrSerde(Immutable):
 
     def serialize(self, value: str, /) -> bytes:
         """Encode; raises `SerializationError` for other types, and for a lone surrogate."""
-        if not isinstance(value, str):
-            raise wrong_type(value, "str")
         try:
-            return str.encode(value)
+            return _encode_text(value)
+        except TypeError:
+            raise wrong_type(value, "str") from None
         except UnicodeEncodeError as error:
             raise failed_write(value, "str", error) from error
 
@@ -111,7 +113,7 @@ class StrSerde(Immutable):
     def serialize_many(self, values: Sequence[str], /) -> list[bytes | None]:
         """Encode each value."""
         try:
-            return list(map(str.encode, values))
+            return list(map(_encode_text, values))
         except (TypeError, UnicodeEncodeError):
             return [self.serialize(value) for value in values]
 
