@@ -9,19 +9,18 @@ import importlib
 import inspect
 import re
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pkgutil import resolve_name
-from types import ModuleType
 from typing import Any, NamedTuple
 
 import rich_click as click
 
 import kafkalite
-from kafkalite import aio, config, errors, tasks
+from kafkalite import aio, config, errors
 from kafkalite.cli import cli
 from tests.integration.clients.table import CLIENTS, CODECS, FRAMEWORKS, WORKS
-from tests.project.docstrings import HEADING, LISTS, docstring_of, entries
+from tests.project.docstrings import HEADING, LISTS, docstring_of, entries, sections
 from tests.project.reports import REPORTS
 
 GENERATED = (
@@ -29,7 +28,7 @@ GENERATED = (
 )
 WIDTH = 100
 MIN_LISTED_METHODS = 5
-"""The page of a class with this many methods starts with a table of them."""
+"""The section of a class with this many methods starts with links to them."""
 INT64_MAX = 2**63 - 1
 DEFAULT = re.compile(r"(?<!=)(: [^:=]+?)=")
 """The `=` of a parameter with a type, which `ast` writes without spaces."""
@@ -61,43 +60,78 @@ KAFKA_NAMES = {
 }
 """Kafka's names for the codes in the error table."""
 
-SECTIONS = (
-    ("Opening a store", ("connect", "Store")),
-    ("Topics", ("Topic", "repartition")),
-    ("Producing", ("Producer", "Delivery", "RecordMetadata", "ScheduledRecord")),
-    ("Transactions", ("Transaction",)),
-    ("Consumer groups and share groups", ("ConsumerGroup", "ShareGroup", "ShareRecord")),
-    ("Retries in worker pools", ("Backoff", "RetryAfter", "Defer", "DoNotRetry")),
-    ("Dead letters", ("dead_letters", "DeadLetter", "resend", "ResendReport")),
-    ("Records", ("Record", "RecordBatch", "TopicPartition")),
-    ("SQL", ("QueryResult", "Row")),
-    ("Serialization", ("JSON", "MSGPACK", "json", "optional", "Serde")),
-    (
-        "Administration",
-        (
-            "Admin",
-            "Acl",
-            "GroupInfo",
-            "GroupMember",
-            "GroupPartition",
-            "BrokerInfo",
-            "Stats",
-            "PartitionStats",
-            "DiskUsage",
-            "DiskPart",
-        ),
+
+class ApiPage(NamedTuple):
+    """A page of the Python API: some names of the `kafkalite` package, and then all names of `modules`."""
+
+    title: str
+    introduction: str
+    names: str = ""
+    """Separated by spaces, in the order of the page."""
+    modules: tuple[str, ...] = ()
+
+
+API_PAGES = {
+    "api/store.md": ApiPage(
+        "Stores",
+        "Most programs call `connect`, and get every other object from the `Store` that it returns.",
+        "connect Store",
     ),
-    (
-        "Checking and repairing",
-        ("check", "CheckReport", "repair", "RepairReport", "DamagedRange", "LogRange", "TornCommit"),
+    "api/topic.md": ApiPage(
+        "Topics and records",
+        "A topic appends, reads and looks up records. Serdes convert their [keys and values](../../how-to/types.md).",
+        "Topic repartition Record RecordBatch TopicPartition RecordMetadata OffsetRanges ScheduledRecord "
+        "MSGPACK JSON json optional Serde",
     ),
-    (
-        "Backing up and compacting",
-        ("BackupReport", "RestoreReport", "CompactReport", "vacuum", "VacuumReport"),
+    "api/producer.md": ApiPage(
+        "Producers and transactions",
+        "For examples, see [producing records](../../how-to/producing.md).",
+        "Producer Delivery Transaction",
     ),
-    ("Serving Kafka clients", ("serve", "Server", "ControlledServer")),
-)
-"""The order of the public names. Names that are in no section come last."""
+    "api/groups.md": ApiPage(
+        "Groups, worker pools and dead letters",
+        "For examples, see [consumer groups](../../how-to/groups.md) and [worker pools](../../how-to/workers.md).",
+        "ConsumerGroup GroupMetadata ShareGroup ShareRecord Backoff RetryAfter Defer DoNotRetry "
+        "dead_letters DeadLetter resend ResendReport",
+    ),
+    "api/admin.md": ApiPage(
+        "Administration and maintenance",
+        "These calls inspect, check, repair and shrink a store. Import reports from `kafkalite.reports`, and "
+        "statistics from `kafkalite.stats`.",
+        "Admin Acl GroupInfo GroupMember GroupPartition BrokerInfo SettingInfo Stats PartitionStats DiskUsage DiskPart "
+        "check CheckReport repair RepairReport DamagedRange LogRange TornCommit "
+        "BackupReport RestoreReport CompactReport vacuum VacuumReport",
+    ),
+    "api/tasks.md": ApiPage(
+        "Tasks",
+        "An application creates one `Tasks` object, and gets the others from it. For examples, see "
+        "[background tasks](../../how-to/tasks.md).",
+        modules=("kafkalite.tasks",),
+    ),
+    "api/sql.md": ApiPage(
+        "SQL results and the query runner",
+        "These require the [`sql` extra](../../installation.md#extras). For examples, see [SQL](../../how-to/sql.md).",
+        "QueryResult Row",
+        ("kafkalite.sql",),
+    ),
+    "api/server.md": ApiPage(
+        "The server, the schema registry and the mirror",
+        "This is the Python API behind [`kafkalite serve`](../../how-to/kafka-clients.md) and "
+        "[`kafkalite mirror`](../../how-to/move-to-kafka.md). The [schema registry](../../how-to/schema-registry.md) "
+        "requires the [`registry` extra](../../installation.md#extras).",
+        "serve Server ControlledServer",
+        ("kafkalite.registry", "kafkalite.mirror"),
+    ),
+    "api/interceptors.md": ApiPage(
+        "Interceptors",
+        "For examples, see [traces and error reports](../../how-to/tracing.md).",
+        modules=("kafkalite.interceptors", "kafkalite.contrib.opentelemetry", "kafkalite.contrib.sentry"),
+    ),
+}
+"""Every public name is on one of these pages, or is an error."""
+
+CONSTRUCTED_BY_KAFKALITE = ("Task", "TaskContext", "TaskError", "TaskResult", "TaskState")
+"""The classes of `ApiPage.modules` whose constructor is not public."""
 
 PLAIN_VALUES = {
     "JSON": "Serde for any JSON value, without validation: `store.topic(name, value=kafkalite.JSON)`.",
@@ -649,8 +683,8 @@ with kafkalite.connect("shop.klite", durability="interval", config={{"flush.inte
     ]
     parts.append(
         "## Settings without effect\n\nThese are validated, stored and described for Kafka's clients and tools, and "
-        'have no effect in kafkalite. Pass them by their Kafka names, as in `config={"segment.ms": 60000}`. They are '
-        "not accepted as keyword arguments.\n\n" + table(("name", "of a", "default", "valid"), *without_effect)
+        'have no effect in kafkalite. Pass them by their Kafka names, as in `config={"segment.jitter.ms": 0}`. They '
+        "are not accepted as keyword arguments.\n\n" + table(("name", "of a", "default", "valid"), *without_effect)
     )
     return "\n".join(parts)
 
@@ -735,44 +769,21 @@ kafka-python integration tests pass.
 
 
 def commands_page() -> str:
-    """Return the page that lists every command, with a link to its description."""
+    """Return the page that lists every command. `--help` has the details, so this page does not repeat them."""
     rows = [
-        (f"[`{name}`]({path}#{slug(name)})", _short(command))
-        for path, commands in _commands_by_page().items()
-        for name, command in commands.items()
+        (f"`{_usage(name, command)}`", _short(command), _option_names(command)) for name, command in _commands(cli, ())
     ]
     return f"""# Commands
 
 {GENERATED}
+`kafkalite COMMAND --help` describes a command and each of its options, with defaults and examples. For an
+introduction, see the [command line](../how-to/command-line.md).
+
 The command line requires the [`cli` extra](../installation.md#extras). `python -m kafkalite` is equivalent to
-`kafkalite`, and every command accepts `--help`. The exit status is 0 for success, 1 for an error, 2 for a usage error,
-130 after Ctrl-C and 141 for a broken pipe. Errors are printed as one line on standard error. Color and progress bars
-appear only on a terminal.
+`kafkalite`. The exit status is 0 for success, 1 for an error, 2 for a usage error, 130 after Ctrl-C and 141 for a
+broken pipe. Errors are printed as one line on standard error. Color and progress bars appear only on a terminal.
 
-{table(("command", "description"), *rows)}"""
-
-
-def command_page(commands: dict[str, click.Command]) -> str:
-    """Return the page of one command, or of a group of commands such as `kafkalite topic`."""
-    first_name = next(iter(commands))
-    title = " ".join(first_name.split()[:2])
-    parts = [f"# {title}\n", GENERATED]
-    for name, command in commands.items():
-        if name != title:
-            parts.append(f"## {name}\n")
-        parts.append(_command_section(name, command))
-
-    parts.append("See also the [list of all commands](../commands.md).\n")
-    return "\n".join(parts)
-
-
-def _commands_by_page() -> dict[str, dict[str, click.Command]]:
-    """Return the commands by their full names, grouped by the path of their page."""
-    pages: dict[str, dict[str, click.Command]] = {}
-    for name, command in _commands(cli, ("kafkalite",)):
-        first_word = name.split()[1]
-        pages.setdefault(f"commands/{first_word}.md", {})[name] = command
-    return pages
+{table(("command", "description", "options"), *rows)}"""
 
 
 def _commands(command: click.Command, path: tuple[str, ...]) -> Iterator[tuple[str, click.Command]]:
@@ -780,7 +791,7 @@ def _commands(command: click.Command, path: tuple[str, ...]) -> Iterator[tuple[s
     if not isinstance(command, click.Group):
         yield " ".join(path), command
         return
-    context = click.Context(command, info_name=path[-1])
+    context = click.Context(command)
     for name in command.list_commands(context):
         inner = command.get_command(context, name)
         if inner is not None and not inner.hidden:
@@ -791,63 +802,20 @@ def _short(command: click.Command) -> str:
     return inspect.cleandoc(command.help or "").split("\n\n")[0]
 
 
-def _command_section(name: str, command: click.Command) -> str:
-    arguments = [parameter for parameter in command.params if isinstance(parameter, click.Argument)]
-    usage = [name, *(["[OPTIONS]"] if len(command.params) > len(arguments) else [])]
-    usage += [_argument(parameter) for parameter in arguments]
-    parts = [f"```text\n{' '.join(usage)}\n```\n", _help_text(command.help or "")]
-    options = [
-        parameter for parameter in command.params if isinstance(parameter, click.Option) and not parameter.hidden
-    ]
-    if options:
-        parts.append(table(("option", "default", "meaning"), *map(_option, options)))
-    examples = [line.strip() for line in (command.epilog or "").splitlines() if line.strip().startswith("$ ")]
-    if examples:
-        lines = "\n".join(line.removeprefix("$ ") for line in examples)
-        parts.append(f"Examples:\n\n```text\n{lines}\n```\n")
-    return "\n".join(parts)
+def _usage(name: str, command: click.Command) -> str:
+    arguments = [_argument(parameter) for parameter in command.params if isinstance(parameter, click.Argument)]
+    return " ".join([name, *arguments])
 
 
-def _help_text(text: str) -> str:
-    """Return a command's help as Markdown, preserving paragraphs that have click's no-rewrap marker."""
-    paragraphs = inspect.cleandoc(text).split("\n\n")
-    shown = [
-        f"```text\n{part.removeprefix(chr(8) + chr(10))}\n```" if part.startswith("\b") else part.replace("|", "\\|")
-        for part in paragraphs
-    ]
-    return "\n\n".join(shown) + "\n"
+def _option_names(command: click.Command) -> str:
+    options = [parameter for parameter in command.params if isinstance(parameter, click.Option)]
+    return " ".join(f"`{max(option.opts, key=len)}`" for option in options if not option.hidden)
 
 
 def _argument(argument: click.Argument) -> str:
     name = argument.metavar or (argument.name or "").upper()
     name += "..." if argument.nargs != 1 and not name.endswith("...") else ""
     return name if argument.required or name.startswith("[") else f"[{name}]"
-
-
-def _option(option: click.Option) -> tuple[str, str, str]:
-    names = ", ".join([*option.opts, *option.secondary_opts])
-    if not (option.is_flag or option.count):
-        choices = "|".join(map(str, option.type.choices)) if isinstance(option.type, click.Choice) else ""
-        names += f" {option.metavar or choices or option.type.name.upper()}"
-    help_text = f"{option.help or ''} {_range(option.type)}".strip()
-    if option.envvar and option.show_envvar:
-        help_text += f" Also from {option.envvar}."
-    return f"`{names}`", _default(option), help_text
-
-
-def _default(option: click.Option) -> str:
-    """Return the default as the help shows it: nothing for a flag, or the option's own description."""
-    if isinstance(option.show_default, str):
-        return option.show_default
-    is_plain = isinstance(option.default, str | int | float) and not isinstance(option.default, bool)
-    return f"`{option.default}`" if option.show_default and is_plain else ""
-
-
-def _range(kind: click.ParamType) -> str:
-    """Describe the bounds of a numeric option, if any."""
-    if not isinstance(kind, click.IntRange | click.FloatRange) or kind.min is None:
-        return ""
-    return f"At least {kind.min}." if kind.max is None else f"{kind.min} to {kind.max}."
 
 
 # Public names
@@ -859,162 +827,180 @@ def _public_values() -> dict[str, Any]:
     return {name: getattr(kafkalite, name) for name in names} | dict(REPORTS)
 
 
-def _sections() -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield each section's title, and its public names with their values."""
+def _contents(page: ApiPage) -> Iterator[tuple[str, str, Any]]:
+    """Yield the module, the name and the value of everything that a page describes."""
     values = _public_values()
-    placed = {name for _, names in SECTIONS for name in names}
-    for title, names in (*SECTIONS, ("Other types", sorted(values.keys() - placed))):
-        section = {name: values[name] for name in names if name in values}
-        if section:
-            yield title, section
+    for name in page.names.split():
+        module_name = values[name].__module__ if name in REPORTS else "kafkalite"
+        yield module_name, name, values[name]
+
+    for module_name in page.modules:
+        module = importlib.import_module(module_name)
+        names = [name for name in module.__all__ if name not in errors.__all__]
+        for name in sorted(names, key=lambda name: name != "Tasks"):
+            yield module_name, name, getattr(module, name)
 
 
-def _classes_of(package: ModuleType, first: str) -> dict[str, type]:
-    """Return a package's public classes, except the errors. `first` comes first, and the others follow by name."""
-    names = sorted(set(package.__all__) - set(errors.__all__), key=lambda name: (name != first, name))
-    return {name: getattr(package, name) for name in names if inspect.isclass(getattr(package, name))}
+def _links_by_name() -> dict[str, dict[str, str]]:
+    """Return a link to each public name, grouped by the path of its page."""
+    links = {
+        path: {name: f"[`{name}`]({path}#{slug(f'{module}.{name}')})" for module, name, _ in _contents(page)}
+        for path, page in API_PAGES.items()
+    }
+    missing = set(_public_values()).difference(*links.values())
+    assert not missing, f"add {sorted(missing)} to API_PAGES"
+    return links
 
 
-def class_path(folder: str, name: str) -> str:
-    """Return the path of a class's page in the reference, such as `api/consumer-group.md`."""
-    words = re.findall(r"[A-Z][a-z]*", name)
-    return f"{folder}/{'-'.join(words).lower()}.md"
-
-
-def _class_table(folder: str, classes: dict[str, type]) -> str:
-    rows = [(f"[`{name}`]({class_path(folder, name)})", _summary(value)) for name, value in classes.items()]
-    return table(("class", "description"), *rows)
-
-
-def api_page() -> str:
-    """Return the page that documents the public functions and constants, and links to the page of each class."""
-    parts = [
-        f"""# Python API
+def api_index() -> str:
+    """Return the page that links to every public name."""
+    rows = [
+        (f"[{API_PAGES[path].title}]({path})", ", ".join(links.values())) for path, links in _links_by_name().items()
+    ]
+    return f"""# Python API
 
 {GENERATED}
-This page describes the functions of the `kafkalite` package, and links to a page for each class. Most programs call
-[`connect`](#kafkaliteconnect), and then the methods of [`Store`]({class_path("api", "Store")}). To choose among them,
-see [Which API?](../which-api.md)
+Most programs call `kafkalite.connect`, and then the methods of `Store`. To choose among them, see
+[Which API?](../which-api.md)
 
 Every `timeout` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds.
 
-Import reports from `kafkalite.reports`, and statistics from `kafkalite.stats`. The [asyncio API](asyncio.md),
-[tasks](tasks.md), [interceptors](interceptors.md), [errors](errors.md), [settings](settings.md),
-[`QueryRunner`](query-runner.md), [`Registry`](registry.md) and [`Mirror`](mirror.md) are public too. Everything in
-other modules, such as `kafkalite.storage`, is internal, and can change without notice."""
-    ]
-    for title, values in _sections():
-        parts.append(f"## {title}")
-        classes = {name: value for name, value in values.items() if inspect.isclass(value)}
-        if classes:
-            parts.append(_class_table("api", classes))
-        parts += [_function_or_constant(name, value) for name, value in values.items() if name not in classes]
+{table(("page", "names"), *rows)}
+The [asyncio API](asyncio.md), the [errors](errors.md) and the [settings](settings.md) are public too. Everything in
+other modules, such as `kafkalite.storage`, is internal, and can change without notice.
 
-    parts.append(
-        "## In tests\n\npytest loads the plugin automatically. It provides the `kafkalite_store` fixture: see "
-        "[test an application](../how-to/testing.md)."
-    )
-    return "\n\n".join(part.rstrip("\n") for part in parts) + "\n"
+pytest loads kafkalite's plugin automatically. It provides the `kafkalite_store` fixture: see
+[test an application](../how-to/testing.md).
+"""
 
 
-def class_page(name: str, value: type, module: str, overview: str, *, shows_constructor: bool = False) -> str:
-    """Return the page of one class. `overview` is a link to the page that lists it."""
-    parts = [f"# {module}.{name}\n", GENERATED, *_class_introduction(name, value, shows_constructor=shows_constructor)]
-    parts.append(f"This class is part of the {overview}.\n")
+class Described:
+    """Remembers the parameters and errors that a page has described, so that the page describes each of them once."""
 
-    methods = _methods(value)
-    if len(methods) >= MIN_LISTED_METHODS:
-        rows = [(f"[`{key}`](#{slug(f'{name}.{key}')})", _summary(member)) for key, (_, member) in methods.items()]
-        parts.append(table(("method or property", "description"), *rows))
+    def __init__(self) -> None:
+        self._first_function: dict[tuple[str, str], str] = {}
 
-    parts += [_function(f"{name}.{key}", node, member, level=2) for key, (node, member) in methods.items()]
-    return "\n".join(parts)
+    def list_items(self, function: str, descriptions: dict[str, str]) -> str:
+        """Return a function's parameters or errors as a list. Those it shares with an earlier function link to that."""
+        names_by_function: dict[str, list[str]] = {}
+        for name, text in descriptions.items():
+            first_function = self._first_function.setdefault((name, text), function)
+            names_by_function.setdefault(first_function, []).append(name)
 
+        # A link in place of a single description would save the reader nothing.
+        shared = {other: names for other, names in names_by_function.items() if other != function and len(names) > 1}
+        linked = {name for names in shared.values() for name in names}
 
-def tasks_page() -> str:
-    """Return the page that links to the classes of `kafkalite.tasks`."""
-    return f"""# Tasks API
-
-{GENERATED}
-Import these classes from `kafkalite.tasks`. An application creates one `Tasks` object, and gets the others from it. For
-examples, see [background tasks](../how-to/tasks.md).
-
-{_class_table("tasks", _classes_of(tasks, "Tasks"))}"""
+        items = [f"- `{name}`: {text}\n" for name, text in descriptions.items() if name not in linked]
+        for other, names in shared.items():
+            items.append(f"- {_code_list(names)}: As in [`{other}`](#{slug(other)}).\n")
+        return "".join(items)
 
 
-def package_page(title: str, name: str, introduction: str) -> str:
-    """Return the page of a package that has only one or two classes."""
-    package = importlib.import_module(name)
-    classes = [_class(export, getattr(package, export), name) for export in package.__all__]
-    return "\n".join([f"# {title}\n\n{GENERATED}\n{introduction}\n", *classes])
+def _code_list(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
 
 
-def interceptors_page() -> str:
-    """Return the page of `kafkalite.interceptors`, and of the integrations that are built on it."""
-    parts = [f"# Interceptors API\n\n{GENERATED}\nSee [traces and error reports](../how-to/tracing.md).\n"]
-    for module_name in ("kafkalite.interceptors", "kafkalite.contrib.opentelemetry", "kafkalite.contrib.sentry"):
-        module = importlib.import_module(module_name)
-        for name in module.__all__:
-            value = getattr(module, name)
-            if inspect.isfunction(value):
-                parts.append(_function(f"{module_name}.{name}", _definition(value), value, level=2))
-            else:
-                parts.append(_class(name, value, module_name))
+def api_page(page: ApiPage) -> str:
+    """Return a page of the Python API, with a section for each class, function and constant."""
+    described = Described()
+    parts = [f"# {page.title}\n", GENERATED, f"{page.introduction}\n"]
+    for module, name, value in _contents(page):
+        if inspect.isclass(value):
+            shows_constructor = module in page.modules and name not in CONSTRUCTED_BY_KAFKALITE
+            parts.append(_class(module, name, value, described, shows_constructor=shows_constructor))
+        elif inspect.isfunction(value):
+            parts.append(_function(f"{module}.{name}", _definition(value), value, described, level=2))
+        else:
+            parts.append(f"## {module}.{name}\n\n{PLAIN_VALUES[name]}\n")
     return "\n".join(parts)
 
 
 def asyncio_page() -> str:
-    """Return the page that documents `kafkalite.aio.connect`, and links to the page of each class."""
-    blocking_link = "[`kafkalite.connect`](api.md#kafkaliteconnect)"
-    return f"""# asyncio API
+    """Return the page that says how each class of `kafkalite.aio` differs from its blocking counterpart."""
+    names = sorted(set(aio.__all__) - set(errors.__all__), key=lambda name: (name != "Store", name))
+    classes = [_asyncio_class(name, getattr(aio, name)) for name in names if inspect.isclass(getattr(aio, name))]
+    introduction = f"""# asyncio API
 
 {GENERATED}
-`kafkalite.aio` has the same classes as the [blocking API](api.md). Each page lists a class's signatures, and links to
-the blocking methods for their parameters, results and errors. Import records and serdes from `kafkalite`, and errors
-from `kafkalite.errors`. For examples and the effects of cancellation, see the [asyncio guide](../how-to/asyncio.md).
+`kafkalite.aio` has the same classes as the [blocking API](api.md), with the same parameters, results and errors. This
+page says which methods are awaited, and shows the signatures that differ. Import records and serdes from `kafkalite`,
+and errors from `kafkalite.errors`. For examples and the effects of cancellation, see the
+[asyncio guide](../how-to/asyncio.md).
 
-{_class_table("asyncio", _classes_of(aio, "Store"))}
 ## kafkalite.aio.connect
 
-{_async_entry(_definition(aio.connect), aio.connect, blocking_link)}"""
+```py
+{_async_signature(_definition(aio.connect), aio.connect)}
+```
+
+{_summary(aio.connect)} See {_links_by_name()["api/store.md"]["connect"]}.
+"""
+    return "\n".join([introduction, *classes])
 
 
-def asyncio_class_page(name: str, value: type) -> str:
-    """Return the page of a class of `kafkalite.aio`: its signatures, linked to the blocking API for the details."""
-    parts = [f"# kafkalite.aio.{name}\n", GENERATED, f"{_docstring(value)}\n"]
-    parts.append("This class is part of the [asyncio API](../asyncio.md).\n")
-
+def _asyncio_class(name: str, value: type) -> str:
+    heading = f"## kafkalite.aio.{name}\n"
+    methods = _methods(value)
     blocking_class = getattr(kafkalite, name, None)
-    for key, (node, member) in _methods(value).items():
-        method = f"{name}.{key}"
-        blocking_link = None
-        if hasattr(blocking_class, key):
-            anchor = f"#{slug(method)}" if key in _methods(blocking_class) else ""  # A field has no heading.
-            blocking_link = f"[`{method}`](../{class_path('api', name)}{anchor})"
-        parts.append(f"## aio.{method}\n\n{_async_entry(node, member, blocking_link)}")
+    if blocking_class is None:
+        descriptions = [_async_entry(node, member) for node, member in methods.values()]
+        return "\n".join([heading, f"{_docstring(value)}\n", *descriptions])
+
+    blocking_paragraphs = _docstring(blocking_class).split("\n\n")
+    paragraphs = [f"{text}\n" for text in _docstring(value).split("\n\n") if text not in blocking_paragraphs]
+    if paragraphs and paragraphs[-1].startswith("- "):
+        paragraphs.insert(-1, "**Attributes:**\n")
+    link = next(links[name] for links in _links_by_name().values() if name in links)
+
+    blocking_methods = _methods(blocking_class)
+    lists: dict[str, list[str]] = {"Awaited": [], "Iterated with `async for`": [], "Not awaited": []}
+    for key, (node, member) in methods.items():
+        lists[_how_it_is_used(node, member)].append(key)
+    lists["Only in the blocking API"] = [key for key in blocking_methods if key not in _members(value)]
+    items = "".join(f"- {title}: {_code_list(keys)}.\n" for title, keys in lists.items() if keys)
+    parts = [heading, *paragraphs, f"Compared with the blocking {link}:\n", items]
+
+    differing = [
+        _async_signature(node, member)
+        for key, (node, member) in methods.items()
+        if key in blocking_methods and not _has_same_types(node, blocking_methods[key][0])
+    ]
+    if differing:
+        parts.append("```py\n" + "\n".join(differing) + "\n```\n")
+    parts += [_async_entry(node, member) for key, (node, member) in methods.items() if not hasattr(blocking_class, key)]
     return "\n".join(parts)
 
 
-def _async_entry(node: Any, value: Any, blocking_link: str | None) -> str:
-    """Return a signature with a summary and a link, or with the full docstring if there is no blocking counterpart."""
+def _how_it_is_used(node: Any, value: Any) -> str:
+    returns = _unquoted(node.returns)
+    if returns.startswith("AsyncIterator"):
+        return "Iterated with `async for`"
+    if returns.startswith("Coroutine") or inspect.iscoroutinefunction(value):
+        return "Awaited"
+    return "Not awaited"
+
+
+def _has_same_types(node: Any, blocking_node: Any) -> bool:
+    """Return whether two methods have the same parameters and result, apart from the asyncio versions of types."""
+    signature = _signature("", node).replace("kafkalite.aio.", "").replace("AsyncIterator", "Iterator")
+    return signature.split() == _signature("", blocking_node).split()
+
+
+def _async_signature(node: Any, value: Any) -> str:
     if isinstance(value, property):
-        signature = f"{node.name}: {_unquoted(node.returns)}"
-        value = value.fget
-    else:
-        # `inspect.iscoroutinefunction` is also true for the sends, whose return type already is a coroutine.
-        flags = getattr(value, "__func__", value).__code__.co_flags
-        is_async = bool(flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR))
-        signature = ("async " if is_async else "") + _signature(node.name, node)
-    text = _docstring(value)
-    if blocking_link:
-        text = f"{_summary(value)} See {blocking_link}."
-    return f"```py\n{signature}\n```\n\n{text}\n"
+        return f"{node.name}: {_unquoted(node.returns)}"
+
+    # `inspect.iscoroutinefunction` is also true for the sends, whose return type already is a coroutine.
+    flags = getattr(value, "__func__", value).__code__.co_flags
+    is_async = bool(flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR))
+    return ("async " if is_async else "") + _signature(node.name, node)
 
 
-def _function_or_constant(name: str, value: Any) -> str:
-    if inspect.isfunction(value):
-        return _function(f"kafkalite.{name}", _definition(value), value, level=3)
-    return f"### kafkalite.{name}\n\n{PLAIN_VALUES[name]}\n"
+def _async_entry(node: Any, value: Any) -> str:
+    """Return the signature and the docstring of a method that has no blocking counterpart."""
+    documented = value.fget if isinstance(value, property) else value
+    return f"```py\n{_async_signature(node, value)}\n```\n\n{_docstring(documented)}\n"
 
 
 def _members(value: type) -> dict[str, list[Any]]:
@@ -1042,28 +1028,37 @@ def _methods(value: type) -> dict[str, tuple[Any, Any]]:
     }
 
 
-def _class_introduction(name: str, value: type, *, shows_constructor: bool) -> Iterator[str]:
-    """Yield a class's constructor, its docstring, and the table of its fields."""
+def _class(module: str, name: str, value: type, described: Described, *, shows_constructor: bool) -> str:
+    """Return a class as a section of a page: its constructor, its docstring, its fields and its methods."""
+    parts = [f"## {module}.{name}\n"]
     if shows_constructor and "__init__" in vars(value):
         constructor = _definition(vars(value)["__init__"])
         constructor.returns = None
-        yield f"```py\n{_signature(name, constructor)}\n```\n"
+        parts.append(f"```py\n{_signature(name, constructor)}\n```\n")
 
-    yield f"{_docstring(value)}\n"
-
-    fields = [
-        (f"`{key}`", f"`{ast.unparse(definitions[-1].annotation)}`")
+    field_types = {
+        key: ast.unparse(definitions[-1].annotation)
         for key, definitions in _members(value).items()
         if isinstance(definitions[-1], ast.AnnAssign)
-    ]
-    if fields:
-        yield table(("field", "type"), *fields)
+    }
+    docstring = _docstring(value)
+    attributes = entries(sections(docstring_of(value)).get("Attributes", ""))
+    for key in field_types.keys() & attributes.keys():
+        docstring = docstring.replace(
+            f"- `{key}`: {attributes[key]}", f"- `{key}: {field_types[key]}`: {attributes[key]}"
+        )
+    parts.append(f"{docstring}\n")
 
+    other_fields = [f"{key}: {kind}" for key, kind in field_types.items() if key not in attributes]
+    if other_fields:
+        parts.append(f"**Fields:** {_code_list(other_fields)}.\n")
 
-def _class(name: str, value: type, module: str) -> str:
-    """Return a class as a section of a page."""
-    parts = [f"## {module}.{name}\n", *_class_introduction(name, value, shows_constructor=True)]
-    parts += [_function(f"{name}.{key}", node, member, level=3) for key, (node, member) in _methods(value).items()]
+    methods = _methods(value)
+    if len(methods) >= MIN_LISTED_METHODS:
+        links = ", ".join(f"[`{key}`](#{slug(f'{name}.{key}')})" for key in methods)
+        parts.append(f"**Methods and properties:** {links}.\n")
+
+    parts += [_function(f"{name}.{key}", node, member, described, level=3) for key, (node, member) in methods.items()]
     return "\n".join(parts)
 
 
@@ -1086,14 +1081,15 @@ def _fullest_overload(found: Sequence[Any]) -> Any:
     return node
 
 
-def _function(name: str, node: Any, value: Any, *, level: int) -> str:
+def _function(name: str, node: Any, value: Any, described: Described, *, level: int) -> str:
     """Return a function, a method or a property as a section with a heading of this level."""
     heading = f"{'#' * level} {name}"
     if isinstance(value, property):
         kind = _unquoted(node.returns) if node.returns else "Any"
         return f"{heading}\n\n```py\n{node.name}: {kind}\n```\n\n{_docstring(value.fget)}\n"
     public = name.rpartition(".")[2]
-    return f"{heading}\n\n```py\n{_signature(public, node)}\n```\n\n{_docstring(value)}\n"
+    docstring = _docstring(value, partial(described.list_items, name))
+    return f"{heading}\n\n```py\n{_signature(public, node)}\n```\n\n{docstring}\n"
 
 
 def _summary(value: Any) -> str:
@@ -1143,18 +1139,21 @@ def _definition(value: Any) -> Any:
     return ast.parse(textwrap.dedent(inspect.getsource(value))).body[0]
 
 
-def _docstring(value: Any) -> str:
-    """Return a Google-style docstring as Markdown."""
-    return HEADING.sub(_section, docstring_of(value)).strip()
+def _list_items(descriptions: dict[str, str]) -> str:
+    return "".join(f"- `{name}`: {text}\n" for name, text in descriptions.items())
 
 
-def _section(match: re.Match[str]) -> str:
-    title = match[1]
-    body = textwrap.dedent(match[2])
-    if title not in LISTS:
-        return f"**{title}:** {' '.join(body.split())}\n\n"
-    items = "".join(f"- `{name}`: {text}\n" for name, text in entries(body).items())
-    return f"**{'Parameters' if title == 'Args' else title}:**\n\n{items}\n"
+def _docstring(value: Any, list_items: Callable[[dict[str, str]], str] = _list_items) -> str:
+    """Return a Google-style docstring as Markdown. `list_items` formats its parameters, attributes and errors."""
+
+    def format_section(match: re.Match[str]) -> str:
+        title = match[1]
+        body = textwrap.dedent(match[2])
+        if title not in LISTS:
+            return f"**{title}:** {' '.join(body.split())}\n\n"
+        return f"**{'Parameters' if title == 'Args' else title}:**\n\n{list_items(entries(body))}\n"
+
+    return HEADING.sub(format_section, docstring_of(value)).strip()
 
 
 def slug(heading: str) -> str:
@@ -1163,46 +1162,13 @@ def slug(heading: str) -> str:
     return "-".join(kept.replace("-", " ").split())
 
 
-def _class_pages() -> Iterator[tuple[str, Callable[[], str]]]:
-    """Yield the path and the generator of each class's page."""
-    for name, value in _public_values().items():
-        if inspect.isclass(value):
-            module = value.__module__ if name in REPORTS else "kafkalite"
-            yield class_path("api", name), partial(class_page, name, value, module, "[Python API](../api.md)")
-
-    for name, value in _classes_of(aio, "Store").items():
-        yield class_path("asyncio", name), partial(asyncio_class_page, name, value)
-
-    for name, value in _classes_of(tasks, "Tasks").items():
-        page = partial(class_page, name, value, "kafkalite.tasks", "[tasks API](../tasks.md)")
-        yield class_path("tasks", name), partial(page, shows_constructor=value is tasks.Tasks)
-
-
-COMMAND_PAGES = {path: partial(command_page, commands) for path, commands in _commands_by_page().items()}
-SUBPAGES = dict(_class_pages()) | COMMAND_PAGES
-"""The pages of single classes and commands. An overview links to each."""
 PAGES = {
-    **SUBPAGES,
-    "api.md": api_page,
+    **{path: partial(api_page, page) for path, page in API_PAGES.items()},
+    "api.md": api_index,
     "asyncio.md": asyncio_page,
     "clients.md": clients_page,
     "commands.md": commands_page,
     "errors.md": errors_page,
-    "interceptors.md": interceptors_page,
     "limits.md": limits_page,
-    "mirror.md": partial(
-        package_page, "Mirror API", "kafkalite.mirror",
-        "The Python API behind `kafkalite mirror`. See the [guide](../how-to/move-to-kafka.md) and the "
-        "[rules](mirror-rules.md).",
-    ),
-    "query-runner.md": partial(
-        package_page, "Query runner API", "kafkalite.sql",
-        "Requires the [`sql` extra](../installation.md#extras). See [streaming SQL](../how-to/sql.md#streaming-sql).",
-    ),
-    "registry.md": partial(
-        package_page, "Schema registry API", "kafkalite.registry",
-        "Requires the [`registry` extra](../installation.md#extras). See the [guide](../how-to/schema-registry.md).",
-    ),
     "settings.md": settings_page,
-    "tasks.md": tasks_page,
-}  # fmt: skip
+}

@@ -216,9 +216,9 @@ def test_every_asyncio_name_is_in_the_reference() -> None:
     assert [name for name in aio.__all__ if f"# kafkalite.aio.{name}\n" not in pages] == []
 
 
-def test_no_page_describes_a_class_or_a_command_that_is_gone() -> None:
+def test_no_page_of_the_api_is_left_over() -> None:
     pages = {page.relative_to(DOCS / "reference").as_posix() for page in DOCS.glob("reference/*/*.md")}
-    assert pages == reference.SUBPAGES.keys()
+    assert pages == reference.API_PAGES.keys()
 
 
 @for_each(PAGES)
@@ -260,12 +260,11 @@ def test_the_pages_about_the_source_name_only_files_that_exist() -> None:
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
-    # The page of a class or a command is one step further, in an overview.
-    overviews = [DOCS / "reference" / name for name in ("api.md", "asyncio.md", "tasks.md", "commands.md")]
+    # The pages of the Python API are one step further, in their index.
     linked = {(DOCS / target).resolve() for target in LINK.findall((DOCS / "index.md").read_text())}
-    for overview in overviews:
-        targets = LINK.findall(overview.read_text())
-        linked |= {overview.parent / target for target in targets if target in reference.SUBPAGES}
+    api_index = DOCS / "reference" / "api.md"
+    targets = LINK.findall(api_index.read_text())
+    linked |= {api_index.parent / target for target in targets if target in reference.API_PAGES}
 
     assert set(USERS_PAGES) - {DOCS / "index.md"} <= linked
 
