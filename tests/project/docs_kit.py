@@ -7,7 +7,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
+RECIPES = [ROOT / "examples" / name / "README.md" for name in ("test_broker/python",)]
+"""The pages that explain the programs beside them. Those programs are tested as if they were blocks of the page."""
+PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *RECIPES])
 NO_RUN = "<!-- no-run -->"
 OUTPUT = "<!-- output -->"
 FENCE = re.compile(r"^( *)```(\w*)(?: +title=\"([^\"]+)\")?\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
@@ -35,3 +37,13 @@ def blocks(page: str) -> Iterator[Block]:
         text = "".join(line.removeprefix(margin) for line in text.splitlines(keepends=True))
         line = page[: fence.start()].count("\n") + 2
         yield Block(language, title, text, line, before.endswith(NO_RUN), before.endswith(OUTPUT))
+
+
+def programs_of(page: Path) -> list[Block]:
+    """Return the Python files beside a recipe, as titled blocks. Other pages have none."""
+    if page not in RECIPES:
+        return []
+    return [
+        Block("python", path.name, path.read_text(encoding="utf-8"), line=1, is_left_out=False, is_output=False)
+        for path in sorted(page.parent.glob("*.py"))
+    ]

@@ -116,15 +116,15 @@ API_PAGES = {
     ),
     "api/server.md": ApiPage(
         "The server, the schema registry and the mirror",
-        "This is the Python API behind [`kafkalite serve`](../../how-to/kafka-clients.md) and "
-        "[`kafkalite mirror`](../../how-to/move-to-kafka.md). The [schema registry](../../how-to/schema-registry.md) "
+        "This is the Python API behind [`kafkalite serve`](../../how-to/server.md) and "
+        "[`kafkalite mirror`](../../how-to/mirror.md). The [schema registry](../../how-to/schema-registry.md) "
         "requires the [`registry` extra](../../installation.md#extras).",
         "serve Server ControlledServer",
         ("kafkalite.registry", "kafkalite.mirror"),
     ),
     "api/interceptors.md": ApiPage(
         "Interceptors",
-        "For examples, see [traces and error reports](../../how-to/tracing.md).",
+        "For examples, see [traces and error reports](../../how-to/monitoring.md#traces-and-error-reports).",
         modules=("kafkalite.interceptors", "kafkalite.contrib.opentelemetry", "kafkalite.contrib.sentry"),
     ),
 }
@@ -729,8 +729,8 @@ macOS and Windows are experimental. They have been tested only on Linux with mac
 # Commands
 
 
-def clients_page() -> str:
-    """Return the page of tested Kafka clients. Each cell without a check mark has a footnote."""
+def clients_section() -> str:
+    """Return the section on tested Kafka clients. Each cell without a check mark has a footnote."""
     columns = (*WORKS, *CODECS[1:])
     reasons = list(dict.fromkeys(reason for client in CLIENTS.values() for reason in client.lacks.values()))
     rows = [
@@ -742,10 +742,9 @@ def clients_page() -> str:
         for name, client in CLIENTS.items()
     ]
     notes = "".join(f"{number}. {reason}.\n" for number, reason in enumerate(reasons, start=1))
-    return f"""# Kafka clients
+    return f"""## Tested clients
 
-{GENERATED}
-These clients work unmodified with [`kafkalite serve`](../how-to/kafka-clients.md). Each check mark is a test
+These clients work unmodified with [`kafkalite serve`](../how-to/server.md). Each check mark is a test
 in `tests/integration/clients`.
 
 {table(("client", "version", *columns), *rows)}
@@ -870,7 +869,7 @@ The [asyncio API](asyncio.md), the [errors](errors.md) and the [settings](settin
 other modules, such as `kafkalite.storage`, is internal, and can change without notice.
 
 pytest loads kafkalite's plugin automatically. It provides the `kafkalite_store` fixture: see
-[test an application](../how-to/testing.md).
+[test an application](../how-to/broker-for-tests.md).
 """
 
 
@@ -1166,7 +1165,6 @@ PAGES = {
     **{path: partial(api_page, page) for path, page in API_PAGES.items()},
     "api.md": api_index,
     "asyncio.md": asyncio_page,
-    "clients.md": clients_page,
     "commands.md": commands_page,
     "errors.md": errors_page,
     "limits.md": limits_page,

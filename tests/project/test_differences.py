@@ -6,9 +6,10 @@ from pathlib import Path
 from kafkalite.network.server.apis import ENDPOINTS
 from tests.kit.differential import suite
 from tests.kit.differential.known import KNOWN, Reason, explanation
+from tests.project.reference import clients_section
 
 PAGE = Path(__file__).parents[2] / "docs/reference/differences.md"
-MARK = "<!-- The rest is generated from tests/kit/differential/known.py. -->\n"
+MARK = "<!-- The rest is generated from tests/kit/differential/known.py and tests/integration/clients/table.py. -->\n"
 FIRST_EXTENSION = 10_000
 
 
@@ -43,7 +44,7 @@ def test_the_page_shows_the_entries() -> None:
             rows.append(f"| {difference.kafka} | {difference.kafkalite} | {len(responses)} |\n")
         if rows:
             parts += [f"\n## {reason}\n\n| Apache Kafka | kafkalite | Responses |\n|---|---|--:|\n", *rows]
-    expected = PAGE.read_text().partition(MARK)[0] + MARK + "".join(parts)
+    expected = PAGE.read_text().partition(MARK)[0] + MARK + "".join(parts) + f"\n{clients_section()}"
     if os.environ.get("REWRITE"):
         PAGE.write_text(expected)
     assert PAGE.read_text() == expected

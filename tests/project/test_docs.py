@@ -11,7 +11,8 @@ The blocks of a page run top to bottom in one empty directory:
                          line, and a line `…` matches any lines
 
 A block below `<!-- no-run -->` is skipped, and so are blocks in other languages. The stores that a page creates are
-checked, unless it says `<!-- leaves damage -->`.
+checked, unless it says `<!-- leaves damage -->`. The directory of a recipe, which is a page in `examples`, starts
+with a copy of the programs beside that page.
 """
 
 import contextlib
@@ -35,7 +36,7 @@ from kafkalite import aio
 from tests.kit.golden import compare
 from tests.kit.table import for_each
 from tests.project import reference
-from tests.project.docs_kit import DOCS, FENCE, NO_RUN, OUTPUT, PAGES, ROOT, Block, blocks
+from tests.project.docs_kit import DOCS, FENCE, NO_RUN, OUTPUT, PAGES, ROOT, Block, blocks, programs_of
 
 SITE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS)]
 USERS_PAGES = [page for page in SITE_PAGES if page.name != "format.md" and page.parent.name != "decisions"]
@@ -149,8 +150,10 @@ def stores_in(directory: Path) -> list[Path]:
 @pytest.mark.parametrize("page", [*filter(has_examples, PAGES)], ids=lambda page: str(page.relative_to(ROOT)))
 def test_examples_of_a_page_run(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    for program in programs_of(page):
+        Path(program.title).write_text(program.text, encoding="utf-8")
     text = page.read_text(encoding="utf-8")
-    play(without_the_gates_commands(text) if page.name == "README.md" else text, str(page), monkeypatch)
+    play(without_the_gates_commands(text) if page == ROOT / "README.md" else text, str(page), monkeypatch)
     if LEAVES_DAMAGE in text:
         return
     for store_path in stores_in(tmp_path):

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.docs_kit import PAGES, ROOT, Block, blocks
+from tests.project.docs_kit import PAGES, ROOT, Block, blocks, programs_of
 from tests.project.reference import GENERATED
 
 CONFIG = f"""
@@ -79,6 +79,7 @@ def examples_in(paths: Iterable[Path]) -> dict[str, list[Block]]:
         name = path.relative_to(ROOT).as_posix()
         text = path.read_text(encoding="utf-8")
         examples = page_examples(text) if path.suffix == ".md" else list(docstring_examples(text))
+        examples += programs_of(path)
         if examples and name not in NOT_EXAMPLES:
             by_page[name] = examples
     return by_page

@@ -8,7 +8,7 @@
               them first in a transaction that it aborts, then in one that commits their offsets as well
     create, describe, delete   a topic with 3 partitions; `describe` prints "PartitionCount: 3"
 
-The table makes the page `docs/reference/clients.md` too. So a cell of that page is a test that passes, or a reason.
+The table is also shown in `docs/reference/differences.md`. So a cell there is a test that passes, or a reason.
 """
 
 import sys

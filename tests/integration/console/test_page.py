@@ -1,7 +1,7 @@
 """Every screen and action of the page, in Chromium: in each view on a file, and on a server and Apache Kafka.
 
 Only `--release` runs every test on every site. Expected values come from the flights file. The pictures of
-`docs/how-to/console.md` are taken here: `REWRITE=1` with `--release` renews them.
+`docs/how-to/monitoring.md` are taken here: `REWRITE=1` with `--release` renews them.
 """
 
 import contextlib

@@ -244,7 +244,7 @@ def test_an_added_partition_is_read_from_its_beginning(store: Store, kind: Kind,
         assert drain(group) == ["while joined"]
 
     if store.location.startswith("kafka://") and not kind.is_queue and reset == "latest":
-        return  # a new member cannot tell which partitions were added, as docs/reference/network.md says
+        return  # a new member cannot tell which partitions were added, as docs/how-to/kafka-clusters.md says
 
     jobs.alter(partitions=3)
     jobs.append("while away", partition=2)

@@ -1,16 +1,12 @@
-# Test broker recipes
+"""Each test provokes a failure of the broker, and asserts what a confluent-kafka client then does."""
 
-These pytest tests reproduce common bugs in Kafka applications. They use the fixtures of the [test broker](../how-to/broker-for-tests.md), and need
-confluent-kafka and the [`wire` extra](../installation.md#extras).
+# ruff: noqa: ARG001, D103, S101, SLF001
 
-## Failures
+# ruff: noqa: D103
 
-Each test provokes a failure, and asserts what the client then does. A comment that starts with `bug:` names the mistake that applications make in that
-situation. To adapt a test, replace its client code with your application's, and assert the outcome that you want instead.
-
-```python title="test_failures.py"
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+
 from kafkalite import ControlledServer, Store, Topic
 
 Config = dict[str, object]
@@ -120,37 +116,3 @@ def test_retention_overtakes_a_consumer(kafkalite_server: ControlledServer, conf
     assert error is not None
     assert error.code() == KafkaError._AUTO_OFFSET_RESET
     consumer.close()
-```
-
-## A schema registry
-
-The `kafkalite_registry` fixture runs a [schema registry](../how-to/schema-registry.md) on the test's store, and needs the `registry` extra.
-This test shows that a new Avro field without a default is incompatible, because old records have no value for it:
-
-```python title="test_schemas.py"
-from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
-from kafkalite.registry import Registry
-
-
-def test_a_field_without_a_default_breaks_old_records(kafkalite_registry: Registry) -> None:
-    old_schema = Schema('{"type": "record", "name": "Order", "fields": []}', "AVRO")
-    new_schema = Schema('{"type": "record", "name": "Order", "fields": [{"name": "item", "type": "string"}]}', "AVRO")
-
-    with SchemaRegistryClient({"url": kafkalite_registry.url}) as registry:
-        registry.register_schema("orders-value", old_schema)
-        is_compatible = registry.test_compatibility("orders-value", new_schema)
-
-    assert not is_compatible
-```
-
-This command runs the tests of both files:
-
-```sh
-python -m pytest -q test_failures.py test_schemas.py
-```
-
-<!-- output -->
-```text
-…
-8 passed in …
-```
