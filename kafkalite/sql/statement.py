@@ -25,7 +25,7 @@ from kafkalite.sql.window import DAY_MS, Window
 Parameters = Sequence[object] | Mapping[str, object]
 """The values for `?`, or for names such as `$item`."""
 
-OTHER_SYSTEMS: Final = "use Quix Streams (see `docs/how-to/stream-processing`) or Flink on a served store"
+OTHER_SYSTEMS: Final = "use Quix Streams (see `examples/stream_processing`) or Flink on a served store"
 UNITS_MS: Final = {"MILLISECOND": 1, "SECOND": 1000, "MINUTE": 60_000, "HOUR": 3_600_000, "DAY": DAY_MS}
 MAX_DURATION_MS: Final = 36_500 * DAY_MS
 MAX_OVERLAP: Final = 10_000

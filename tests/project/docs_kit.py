@@ -7,7 +7,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-RECIPES = [ROOT / "examples" / name / "README.md" for name in ("test_broker/python",)]
+RECIPE_NAMES = ("chat", "data_in_and_out", "outbox", "rate_limit", "stream_processing", "test_broker/python")
+RECIPES = [ROOT / "examples" / name / "README.md" for name in RECIPE_NAMES]
 """The pages that explain the programs beside them. Those programs are tested as if they were blocks of the page."""
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *RECIPES])
 NO_RUN = "<!-- no-run -->"

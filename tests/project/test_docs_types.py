@@ -35,7 +35,7 @@ follow_imports = silent
 [mypy-django.*,pandas.*,polars.*,pyarrow.*,quixstreams.*]
 ignore_missing_imports = True
 
-[mypy-page_docs_how_to_django_md.*,page_docs_how_to_stream_processing_md.*]
+[mypy-page_docs_how_to_django_md.*,page_examples_stream_processing_README_md.*]
 disallow_subclassing_any = False
 disallow_untyped_decorators = False
 """

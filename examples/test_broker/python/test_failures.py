@@ -1,8 +1,6 @@
 """Each test provokes a failure of the broker, and asserts what a confluent-kafka client then does."""
 
-# ruff: noqa: ARG001, D103, S101, SLF001
-
-# ruff: noqa: D103
+# ruff: noqa: ARG001, D103, SLF001
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition

@@ -33,7 +33,7 @@ from dlt.pipeline.exceptions import PipelineStepFailed
 from kafkalite.contrib import dlt as module
 from kafkalite.contrib.dlt import destination, source
 
-GUIDE = Path(__file__).parents[3] / "docs/how-to/data-in-and-out.md"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "data_in_and_out"
 
 
 @pytest.fixture(autouse=True)
@@ -639,7 +639,7 @@ def test_the_rows_of_a_lost_load_are_merged_in_a_database(store: Store, tmp_path
 @pytest.mark.full
 @pytest.mark.parametrize("rotated", ["app.log.1", "app.log-20261231"])
 def test_the_guide_follows_a_log_file(rotated: str) -> None:
-    Path("follow.py").write_text(GUIDE.read_text().split('title="follow.py"')[1].split("```")[0])
+    Path("follow.py").write_text((EXAMPLE / "follow.py").read_text())
     log = Path("app.log")
 
     def follow(contents: bytes) -> str:

@@ -13,7 +13,7 @@ import kafkalite
 from kafkalite.tasks import Tasks
 from tests.kit import chat_site
 from tests.kit.forks import until
-from tests.project.docs_kit import DOCS, blocks
+from tests.project.docs_kit import blocks
 
 MODEL = """
 import os, signal
@@ -139,7 +139,6 @@ def test_an_expired_beginning_is_marked(client: httpx2.Client, tasks: Tasks) -> 
 
 
 def test_the_guide_quotes_the_example() -> None:
-    page = (DOCS / "how-to" / "resumable-streams.md").read_text("utf-8")
-    quoted = {block.title or block.language: block.text for block in blocks(page)}
-    assert (chat_site.EXAMPLE / "chat.py").read_text("utf-8").endswith(quoted["chat.py"])
+    page = (chat_site.EXAMPLE / "README.md").read_text("utf-8")
+    quoted = {block.language: block.text for block in blocks(page)}
     assert textwrap.indent(quoted["js"], "    ") in (chat_site.EXAMPLE / "index.html").read_text("utf-8")

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 import kafkalite
 from kafkalite import Store, Transaction, errors
 from tests.integration.examples.recipes_kit import RECIPE, sweep
-from tests.project.docs_kit import DOCS, ROOT, blocks
+from tests.project.docs_kit import ROOT
 
 pytestmark = pytest.mark.store("file")
 
@@ -164,10 +164,3 @@ def test_the_outbox_sends_each_row_once_and_in_order(tmp_path: Path, interruptio
 def test_canary_a_faulty_relay_is_seen(tmp_path: Path, interruption: str, old: str, new: str) -> None:
     with pytest.raises(AssertionError, match="lost or duplicated"):
         sweep_outbox(tmp_path, interruption, load_outbox(old, new))
-
-
-def test_the_guide_quotes_the_example() -> None:
-    page = (DOCS / "how-to" / "outbox.md").read_text("utf-8")
-    quoted = {block.title: block.text for block in blocks(page) if block.title}
-
-    assert quoted == {path.name: path.read_text("utf-8") for path in EXAMPLE.glob("*.py")}

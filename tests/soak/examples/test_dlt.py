@@ -21,7 +21,7 @@ from kafkalite.contrib.dlt import BATCH_ROWS
 from tests.kit import budget
 from tests.kit.postgres import postgres
 
-GUIDE = Path(__file__).parents[3] / "docs/how-to/data-in-and-out.md"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "data_in_and_out"
 KILLER = """
 import itertools, os, pkgutil, signal
 owner, name = pkgutil.resolve_name({owner!r}), {name!r}
@@ -46,7 +46,7 @@ def _in_a_new_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def program(name: str) -> str:
-    return GUIDE.read_text().split(f'title="{name}"')[1].split("```")[0]
+    return (EXAMPLE / name).read_text()
 
 
 def run(code: str) -> float:

@@ -4,7 +4,6 @@ Quix Streams pins an older confluent-kafka, so it runs in a separate environment
 Python of an existing one.
 """
 
-import ast
 import os
 import random
 import shutil
@@ -24,10 +23,9 @@ from confluent_kafka.admin import AdminClient
 import kafkalite
 from tests.kit.environments import python_with
 from tests.kit.forks import until
-from tests.project.docs_kit import ROOT, blocks
+from tests.project.docs_kit import ROOT
 
 EXAMPLE = ROOT / "examples" / "stream_processing"
-GUIDE = ROOT / "docs" / "how-to" / "stream-processing.md"
 PATIENCE_S = 600
 HOUR = 3_600_000
 FLIGHTS = 26_483
@@ -163,21 +161,7 @@ def delete_store() -> None:
         file.unlink()
 
 
-def without_comments(source: str) -> str:
-    tree = ast.parse(source)
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Module | ast.FunctionDef) and ast.get_docstring(node):
-            del node.body[0]
-    return ast.unparse(tree)
-
-
-def test_the_guide_is_the_example_and_equals_duckdb(python: Path, expected: Results) -> None:
-    files = {block.title: block.text for block in blocks(GUIDE.read_text()) if block.language == "python"}
-    assert list(files) == ["embedded.py", "pipeline.py"]
-    run(python, "-m", "mypy", "--strict", ".")
-    for name, text in files.items():
-        assert without_comments(text) == without_comments(Path(name).read_text())
-        Path(name).write_text(text)
+def test_the_example_equals_duckdb(python: Path, expected: Results) -> None:
     run(python, "-m", "mypy", "--strict", ".")
 
     run(python, "load.py")
