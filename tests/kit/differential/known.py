@@ -178,7 +178,8 @@ KNOWN: Final = (
         Reason.DELIBERATE,
         r"ApiVersions v4 key 1000\d ",
         "Has no APIs with keys from 10000.",
-        "Advertises its [extension APIs](../decisions/0010-extension-apis.md), which Kafka clients ignore.",
+        "Advertises its [extension APIs](../decisions.md#10-extension-apis-carry-what-the-kafka-protocol-cannot), "
+        "which Kafka clients ignore.",
     ),
     Known(
         Reason.MISSING,
