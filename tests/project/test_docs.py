@@ -39,7 +39,7 @@ from tests.project import reference
 from tests.project.docs_kit import DOCS, FENCE, NO_RUN, OUTPUT, PAGES, ROOT, Block, blocks, programs_of
 
 SITE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS)]
-USERS_PAGES = [page for page in SITE_PAGES if page.name not in ("format.md", "decisions.md", "README.md")]
+USERS_PAGES = [page for page in SITE_PAGES if page.name not in ("format.md", "decisions.md")]
 """The others are for developers, and not in the navigation."""
 REFERENCE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS / "reference")]
 LEAVES_DAMAGE = "<!-- leaves damage -->"
@@ -275,8 +275,7 @@ def test_every_page_is_reached_from_the_front_page() -> None:
 def test_pages_for_developers_are_reached_from_contributing_and_the_internals() -> None:
     for page in (ROOT / "CONTRIBUTING.md", DOCS / "internals.md"):
         linked = {(page.parent / target).resolve() for target in LINK.findall(page.read_text())}
-        assert DOCS / "format.md" in linked
-        assert {DOCS / "decisions.md", DOCS / "decisions" / "README.md"} & linked
+        assert {DOCS / "format.md", DOCS / "decisions.md"} <= linked
 
 
 def test_the_changelog_opens_with_this_version() -> None:
