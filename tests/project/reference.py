@@ -860,7 +860,7 @@ def api_index() -> str:
 
 {GENERATED}
 Most programs call `kafkalite.connect`, and then the methods of `Store`. To choose among them, see
-[Which API?](../which-api.md)
+[Which API?](../concepts.md#which-api)
 
 Every `timeout` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds.
 
