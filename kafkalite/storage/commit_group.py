@@ -17,9 +17,8 @@ few of these calls as possible.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import lmdb
 
@@ -66,8 +65,7 @@ _Placed = tuple[int, SealedBatch, int, int, int]
 """A batch that has its offsets: its log id, the batch, its first and last offset, and its log's maximum timestamp."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoreFiles:
+class StoreFiles(NamedTuple):
     """What a commit writes to."""
 
     environment: Index
