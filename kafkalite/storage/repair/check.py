@@ -1,6 +1,6 @@
 """Check: prove that a store's index matches its journal, even while the store is in use.
 
-It verifies invariants 1 to 3 of docs/reading-the-source.md: published data is intact, offsets are dense, and the index
+It verifies invariants 1 to 3 of docs/internals.md: published data is intact, offsets are dense, and the index
 follows from the journal. It reads the journal from end to end, derives the tables again into a temporary index, and
 compares both row by row. Offsets without a batch must be known as lost: a repair leaves the record `["lost", log]` in
 log 0, the catalog.
