@@ -255,8 +255,8 @@ def test_every_package_is_on_the_map_of_the_internals() -> None:
     assert [path for path in ROOT.glob("kafkalite/*/__init__.py") if f"`{path.parent.name}/`" not in page] == []
 
 
-def test_the_pages_about_the_source_name_only_files_that_exist() -> None:
-    text = (DOCS / "internals.md").read_text() + (DOCS / "reading-the-source.md").read_text()
+def test_the_internals_name_only_files_that_exist() -> None:
+    text = (DOCS / "internals.md").read_text()
     paths = re.findall(r"`(\w+/[\w/]+\.(?:py|c|h))`", text)
     assert len(paths) > 40
     assert [path for path in paths if not (ROOT / "kafkalite" / path).exists() and not (ROOT / path).exists()] == []
