@@ -10,7 +10,8 @@ DOCS = ROOT / "docs"
 RECIPE_NAMES = ("chat", "data_in_and_out", "outbox", "rate_limit", "stream_processing", "test_broker/python")
 RECIPES = [ROOT / "examples" / name / "README.md" for name in RECIPE_NAMES]
 """The pages that explain the programs beside them. Those programs are tested as if they were blocks of the page."""
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *RECIPES])
+HAZARDS = ROOT / "tests" / "hazards.md"
+PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *RECIPES, HAZARDS])
 NO_RUN = "<!-- no-run -->"
 OUTPUT = "<!-- output -->"
 FENCE = re.compile(r"^( *)```(\w*)(?: +title=\"([^\"]+)\")?\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)

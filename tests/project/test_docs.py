@@ -36,7 +36,7 @@ from kafkalite import aio
 from tests.kit.golden import compare
 from tests.kit.table import for_each
 from tests.project import reference
-from tests.project.docs_kit import DOCS, FENCE, NO_RUN, OUTPUT, PAGES, ROOT, Block, blocks, programs_of
+from tests.project.docs_kit import DOCS, FENCE, HAZARDS, NO_RUN, OUTPUT, PAGES, ROOT, Block, blocks, programs_of
 
 SITE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS)]
 USERS_PAGES = [page for page in SITE_PAGES if page.name not in ("format.md", "decisions.md")]
@@ -369,10 +369,10 @@ def test_canary_a_link_that_leads_nowhere_is_seen() -> None:
     assert anchors("# One `two`, three\n\n```sh\n# no heading\n```\n") == {"one-two-three"}
 
 
-def test_each_hazard_on_the_durability_page_names_tests_that_exist() -> None:
-    section = (ROOT / "docs" / "durability.md").read_text(encoding="utf-8").split("## Known ways to corrupt")[1]
+def test_each_hazard_names_tests_that_exist() -> None:
+    page = HAZARDS.read_text(encoding="utf-8")
     source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("test_*.py"))
     existing = set(re.findall(r"def (test_\w+)", source))
-    rows = [line for line in section.splitlines() if line.startswith("| ") and not line.endswith("| test |")]
+    rows = [line for line in page.splitlines() if line.startswith("| ") and not line.endswith("| test |")]
     assert rows
     assert [row for row in rows if not set() < set(re.findall(r"`(test_\w+)`", row)) <= existing] == []

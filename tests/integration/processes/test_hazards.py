@@ -1,4 +1,4 @@
-"""What the surrounding program may do to descriptors, locks and system calls: see the hazards in docs/durability.md."""
+"""What the surrounding program may do to descriptors, locks and system calls: see the hazards in tests/hazards.md."""
 
 import contextlib
 import mmap

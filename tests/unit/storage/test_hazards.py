@@ -1,4 +1,4 @@
-"""Overwritten files and shared folders: see the list of hazards in docs/durability.md."""
+"""Overwritten files and shared folders: see the list of hazards in tests/hazards.md."""
 
 import random
 import shutil
