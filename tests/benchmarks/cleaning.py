@@ -2,7 +2,7 @@
 
 month       Writes so many GiB while a clock of its own passes one month, to a topic that keeps an hour. Beside it are a
             small compacted topic, and one that keeps all and gets a record now and then. Prints the most disk space
-            that the store took, how far that was below the bound (`docs/reference/disk-space.md`), how
+            that the store took, how far that was below the bound (`docs/how-to/retention.md`), how
             fast it was written beside a store that cleans nothing, and the longest wait for WRITE.
 compaction  The time to compact a million records over 10,000 keys.
 """

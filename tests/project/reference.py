@@ -719,7 +719,7 @@ These limits are fixed:
 A topic name consists of 1 to 249 characters from a-z A-Z 0-9 `.` `_` `-`, as in Kafka.
 
 There is no fixed limit on the number of topics, records, processes, threads, producers or readers. An empty partition
-uses no index space. See [Sizing](../how-to/sizing.md) for other costs.
+uses no index space. See [Sizing](../how-to/retention.md#estimate-the-disk-space) for other costs.
 
 macOS and Windows are experimental. They have been tested only on Linux with macOS's constraints, and under Wine.
 [Platforms](../platforms.md) lists their limits.

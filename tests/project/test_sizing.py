@@ -1,4 +1,4 @@
-"""The sizes that `docs/how-to/sizing.md` states are those of a real store."""
+"""The sizes that `docs/how-to/retention.md` states are those of a real store."""
 
 from pathlib import Path
 from typing import Literal

@@ -1,4 +1,4 @@
-"""The table "What runs where" in docs/growing.md is true.
+"""The table "What runs where" in docs/how-to/kafka-clusters.md is true.
 
 A row's *feature* is the text of its first link. Each feature has one *probe*, a test that tries it on every target. A
 probe puts each use of the feature, with the check of its result, in a `with as_documented():` block. Where the table
@@ -42,7 +42,7 @@ from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, case, cont
 __all__ = ["_event_directory"]  # fixtures
 
 TARGETS = [case("file"), pytest.param("served", marks=pytest.mark.full), case("replicated"), *map(case, CLUSTERS)]
-PAGE = Path(__file__).parents[3] / "docs" / "growing.md"
+PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "kafka-clusters.md"
 ROW = re.compile(r"^\| \[([^]]+)\][^|]*\| (yes|no) \| (yes|no) \|([^|]*)\|$")
 PATIENCE_S = 60
 
