@@ -29,6 +29,8 @@ GENERATED = (
 WIDTH = 100
 MIN_LISTED_METHODS = 5
 """The section of a class with this many methods starts with links to them."""
+MIN_LINKED_WORDS = 15
+"""A repeated description of this many words is replaced by a link. A shorter one is faster to read again."""
 INT64_MAX = 2**63 - 1
 DEFAULT = re.compile(r"(?<!=)(: [^:=]+?)=")
 """The `=` of a parameter with a type, which `ast` writes without spaces."""
@@ -721,8 +723,7 @@ A topic name consists of 1 to 249 characters from a-z A-Z 0-9 `.` `_` `-`, as in
 There is no fixed limit on the number of topics, records, processes, threads, producers or readers. An empty partition
 uses no index space. See [Sizing](../how-to/retention.md#estimate-the-disk-space) for other costs.
 
-macOS and Windows are experimental. They have been tested only on Linux with macOS's constraints, and under Wine.
-[Platforms](../platforms.md) lists their limits.
+[Platforms](../platforms.md) lists the limits of macOS and Windows.
 """
 
 
@@ -886,8 +887,11 @@ class Described:
             first_function = self._first_function.setdefault((name, text), function)
             names_by_function.setdefault(first_function, []).append(name)
 
-        # A link in place of a single description would save the reader nothing.
-        shared = {other: names for other, names in names_by_function.items() if other != function and len(names) > 1}
+        shared = {}
+        for other, names in names_by_function.items():
+            is_long = len(names) > 1 or len(descriptions[names[0]].split()) >= MIN_LINKED_WORDS
+            if other != function and is_long:
+                shared[other] = names
         linked = {name for names in shared.values() for name in names}
 
         items = [f"- `{name}`: {text}\n" for name, text in descriptions.items() if name not in linked]
@@ -1053,12 +1057,27 @@ def _class(module: str, name: str, value: type, described: Described, *, shows_c
         parts.append(f"**Fields:** {_code_list(other_fields)}.\n")
 
     methods = _methods(value)
+    properties = {key: method for key, method in methods.items() if isinstance(method[1], property)}
+    if properties:
+        items = "".join(_property_item(node, member) for node, member in properties.values())
+        parts.append(f"**Properties:**\n\n{items.rstrip()}\n")
+
+    methods = {key: method for key, method in methods.items() if key not in properties}
     if len(methods) >= MIN_LISTED_METHODS:
         links = ", ".join(f"[`{key}`](#{slug(f'{name}.{key}')})" for key in methods)
-        parts.append(f"**Methods and properties:** {links}.\n")
+        parts.append(f"**Methods:** {links}.\n")
 
     parts += [_function(f"{name}.{key}", node, member, described, level=3) for key, (node, member) in methods.items()]
     return "\n".join(parts)
+
+
+def _property_item(node: Any, value: property) -> str:
+    """Return a property as an item of a list, like an attribute."""
+    kind = _unquoted(node.returns) if node.returns else "Any"
+    description = textwrap.indent(_docstring(value.fget), "    ").lstrip()
+    has_paragraphs = "\n\n" in description
+    end = "\n\n" if has_paragraphs else "\n"
+    return f"- `{node.name}: {kind}`: {description}{end}"
 
 
 def _fullest_overload(found: Sequence[Any]) -> Any:
@@ -1081,11 +1100,8 @@ def _fullest_overload(found: Sequence[Any]) -> Any:
 
 
 def _function(name: str, node: Any, value: Any, described: Described, *, level: int) -> str:
-    """Return a function, a method or a property as a section with a heading of this level."""
+    """Return a function or a method as a section with a heading of this level."""
     heading = f"{'#' * level} {name}"
-    if isinstance(value, property):
-        kind = _unquoted(node.returns) if node.returns else "Any"
-        return f"{heading}\n\n```py\n{node.name}: {kind}\n```\n\n{_docstring(value.fget)}\n"
     public = name.rpartition(".")[2]
     docstring = _docstring(value, partial(described.list_items, name))
     return f"{heading}\n\n```py\n{_signature(public, node)}\n```\n\n{docstring}\n"
