@@ -61,9 +61,9 @@ def pass_through(tmp_path: Path, kind: str, name: str, megabytes: int, seed: int
         assert [int(record.value) for record in store.topic("permanent").read()][:kept] == [*range(kept)]
         offsets = [record.offset for record in store.topic("readings").read()]
         assert offsets == [*range(offsets[0], offsets[-1] + 1)]
-        # The key index counts toward `retention_bytes`. By docs/how-to/retention.md, a key takes at most 38 bytes, and up
-        # to 500 for entries of removed records. A record takes 100 for its value, up to 20 in its batch, 4 for its key,
-        # and 16 in the index.
+        # The key index counts toward `retention_bytes`. By docs/how-to/retention.md, a key takes at most 38 bytes,
+        # and up to 500 for entries of removed records. A record takes 100 for its value, up to 20 in its batch, 4 for
+        # its key, and 16 in the index.
         assert len(offsets) > (10_000_000 - 10_000 * (38 + 500)) // (100 + 20 + 4 + 16)
         assert offsets[-1] + 1 >= records
     return {"records": records, "kills": kills, "used": used, "length": length}
