@@ -1133,8 +1133,10 @@ def _signature(name: str, node: Any) -> str:
 
 def _unquoted(annotation: ast.expr) -> str:
     """Return an annotation without the quotes of a forward reference. Of our modules, only `aio` is named."""
-    is_quoted = isinstance(annotation, ast.Constant) and isinstance(annotation.value, str)
-    source = annotation.value if is_quoted else ast.unparse(annotation)
+    if isinstance(annotation, ast.Constant) and isinstance(annotation.value, str):
+        source = annotation.value
+    else:
+        source = ast.unparse(annotation)
     return re.sub(r"\bkafkalite\.(?!aio\.)(?:reports\.|stats\.)?", "", source)
 
 
@@ -1177,7 +1179,7 @@ def slug(heading: str) -> str:
     return "-".join(kept.replace("-", " ").split())
 
 
-PAGES = {
+PAGES: dict[str, Callable[[], str]] = {
     **{path: partial(api_page, page) for path, page in API_PAGES.items()},
     "api.md": api_index,
     "asyncio.md": asyncio_page,
