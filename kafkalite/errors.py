@@ -473,7 +473,7 @@ class StoreGoneError(OperationalError):
 class StoreVersionError(OperationalError):
     """The store has a newer format than this version supports, or is open in a process with another index schema."""
 
-    fix = "Upgrade kafkalite; nothing was changed."
+    fix = "Upgrade kafkalite, or stop the processes of the other release; nothing was changed."
 
 
 class StorePermissionError(OperationalError, PermissionError):

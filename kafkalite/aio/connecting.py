@@ -55,7 +55,7 @@ def connect(
         NotAStoreError: The path contains something other than a store.
         StoreSettingsError: A setting differs from the existing store's.
         StorePermissionError: The store's files are not accessible.
-        StoreVersionError: The store was written in a newer format.
+        StoreVersionError: The store was written in a newer format, or a process of another release has it open.
         StoreLocationError: The parent directory is missing, or the location is unsafe, such as a network file system.
         CorruptRecordError: The journal is damaged.
         ConfigError: A setting is unknown or invalid.

@@ -606,6 +606,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             StoreBusyError: Another process held a store lock for longer than `timeout`.
             OutcomeUnknownError: Another process's flush took longer than `timeout`. Call this again.
             StoreFailedError: The flush failed. Recent records may not be on disk.
+            StoreGoneError: The store was deleted while it was open.
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         self._handle.check_open()

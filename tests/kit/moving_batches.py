@@ -79,7 +79,7 @@ class MovingBatches:
             return row._replace(position=(thread.former_segment << NUMBER_SHIFT) | (row.position & BYTE_MASK))
 
         def published_batches(*args: Any) -> list[index.BatchRow]:
-            return [former_row(index.as_batch_row(fields)) for fields in real_published_batches(*args)]
+            return [former_row(index.BatchRow._make(fields)) for fields in real_published_batches(*args)]
 
         patch.setattr(index, "published_batches", published_batches)
         patch.setattr(Engine, "read", lambda engine, *args: real_read(engine, look_up, *args))

@@ -128,7 +128,7 @@ def test_the_conditions_name_the_date_the_file_system_and_the_versions(tmp_path:
 
     assert re.match(r"Measured on \d{4}-\d\d-\d\d: ", sentence)
     assert f", {disk.file_system_type(tmp_path)}" in sentence
-    assert f"Python {platform.python_version()}; kafkalite {kafkalite.__version__} " in sentence
+    assert f"Python {platform.python_version()}; kafkalite {kafkalite.__version__}, " in sentence
     assert sentence.endswith(", SQLite 3.0.")
 
 

@@ -8,7 +8,7 @@ import pytest
 
 PACKAGE = Path(__file__).parents[2] / "kafkalite"
 
-VALUES = {"OFFSET_MAX", "BatchRow", "Positions", "ProducerState"}
+VALUES = {"OFFSET_MAX", "BatchRow", "RowFields", "Positions", "ProducerState"}
 """What a snapshot returns, and therefore all that others may import from `storage.index.index`."""
 ENGINE_INTERNALS = {"index", "reading", "snapshot", "read_index", "write_index"}
 

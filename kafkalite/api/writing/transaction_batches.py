@@ -51,6 +51,10 @@ class TransactionBatches:
         self.safe_bytes = self._writer.max_commit_bytes() - MAX_OVERHEAD
 
     @lifecycle.call
+    def check_room_for_batches(self, record_bytes: int, batch_count: int) -> None:
+        """Like `check_room`, which allows for one new batch, but for records that form this many."""
+        self.check_room(record_bytes + (batch_count - 1) * MAX_OVERHEAD)
+
     def check_room(self, added_bytes: int) -> None:
         """Raise `RecordTooLargeError` unless there is room for this many more bytes, in a new batch."""
         if self.bytes + added_bytes > self.safe_bytes and not self._is_remote:

@@ -426,7 +426,6 @@ def test_an_outcome_survives_a_failed_commit(
 
     result = declare(app, book, takes_context=True).enqueue()
     monkeypatch.setattr(writer_class, "commit_transaction", commit)
-    monkeypatch.setattr(writer_class, "try_append_records", lambda *_: None)
 
     worker = app._runner()
     while deliver(worker, result) is not None:

@@ -52,7 +52,7 @@ from kafkalite.storage.batch_reads import UnreadableBatchError, retrying
 from kafkalite.storage.changes import Changes
 from kafkalite.storage.cleaner import timestamps
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index.index import BatchRow, as_batch_row
+from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.prepared import prepare, stored_bytes
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
@@ -520,7 +520,7 @@ class PartitionLogs:
             last_offset = min(fetch_range.end, visible_end) - 1
             max_batches = max(0, room.max_batches)
             found = snapshot.published_batches(log_id, fetch_range.offset, last_offset, max_batches, room.max_bytes)
-            for row in map(as_batch_row, found):
+            for row in map(BatchRow._make, found):
                 size += row.length
                 if row.last_offset >= visible_end or (size > room.max_bytes and (rows or not room.is_first)):
                     break

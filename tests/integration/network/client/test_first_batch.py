@@ -20,7 +20,7 @@ from kafkalite.network.client.kafka.writer import _Client, _Sent
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.apis import produce
 from kafkalite.network.server.error_code import RefusalError
-from kafkalite.storage import commit
+from kafkalite.storage import commit_group
 
 VALUES = [bytes([number]) * 600_000 for number in range(3)]
 """Each needs a batch of its own."""
@@ -40,7 +40,7 @@ def refuse_next_batch(monkeypatch: pytest.MonkeyPatch) -> None:
         return asyncio.ensure_future(asyncio.sleep(REFUSAL_DELAY_S, refusals))
 
     monkeypatch.setattr(produce, "_append", refuse)
-    monkeypatch.setattr(commit, "duplicate_offset", lambda *_: None)
+    monkeypatch.setattr(commit_group, "duplicate_offset", lambda *_: None)
     monkeypatch.setattr(Operation, "may_start_sequence", property(lambda _: True, lambda *_: None))
 
 

@@ -19,7 +19,7 @@ from kafkalite.local.read.log_reader import LogReader
 from kafkalite.storage import catalog, catalog_changes
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index.index import as_batch_row
+from kafkalite.storage.index.index import BatchRow
 from kafkalite.system import disk
 from tests.kit.faults import Injector, Kind
 from tests.unit.storage.kit import LOG, append, batch, flip, frames_of
@@ -120,7 +120,7 @@ def test_a_damaged_batch_is_an_error_and_its_neighbors_are_read(path: Path) -> N
 def test_moved_batch_is_looked_up_again(engine: Engine, topic: TopicState, monkeypatch: pytest.MonkeyPatch) -> None:
     batch_reader = LogReader(engine, topic, 0, 0)
     assert batch_reader.has_next()
-    rows = map(as_batch_row, batch_reader._rows)
+    rows = map(BatchRow._make, batch_reader._rows)
     batch_reader._rows = [row._replace(position=row.position + 8) for row in rows]
     fetched = batch_reader.next_batch()
     assert fetched is not None
