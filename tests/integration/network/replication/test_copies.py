@@ -23,7 +23,6 @@ from kafkalite.network.replication.member import parse_peers
 from kafkalite.network.replication.record import EPOCHS_AHEAD, FLOOR, RECORD, LeadershipRecord
 from kafkalite.network.replication.recovery import recover
 from kafkalite.network.replication.status import request_status
-from kafkalite.storage import opening
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal import segment
 from kafkalite.storage.opening import marking
@@ -261,7 +260,7 @@ def test_a_broken_link_causes_no_takeover_while_the_third_host_gets_its_copy(
     monkeypatch.setattr(host_module, "LEADER_TIMEOUT", 3600.0)
     monkeypatch.setattr(node_module, "request_status", ask)
     monkeypatch.setattr(
-        opening, "adopt", lambda *arguments: (is_reading.set(), may_continue.wait(120), adopt(*arguments))
+        marking, "adopt", lambda *arguments: (is_reading.set(), may_continue.wait(120), adopt(*arguments))
     )
     first = healthy.node("a").leader
     second = healthy.node("b")
