@@ -309,7 +309,8 @@ class Program:
     def consume(self, topic: Any) -> object:
         """Read the rest of a topic in a group, and commit the position in one of three ways, or not at all."""
         group_id = f"{topic.name}-{self.random.randrange(2)}"
-        with self.store.consumer_group(group_id, topic, enable_auto_commit=False) as group:
+        # The order of partitions is unspecified, so it must not decide which record raises. `read` compares the errors.
+        with self.store.consumer_group(group_id, topic, enable_auto_commit=False, on_error="skip") as group:
             records = by_partition(group.records(until="end"))
             match self.random.randrange(4):
                 case 0:
