@@ -10,6 +10,8 @@ Modules:
     acquisitions  the records that a share group's member has acquired
     failed_jobs   the dead letter topic of a job queue
 
+    progress      which records of a list or batch count as processed, in either kind of group
+    loops         the program's loops over a list or batch
     closer        who has closed a member of either kind
 
 Ready record and unstored send are terms of `api`. Run is from `formats`, and confirm, in flight and exchange from
