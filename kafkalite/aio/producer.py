@@ -32,9 +32,9 @@ from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
 from kafkalite.api.options import SendManyOptions, SendOptions
-from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import Delivery, Failure, PendingBatch
+from kafkalite.api.writing.unstored_sends import RETRY_SECONDS
 from kafkalite.backend import calls
 from kafkalite.backend.encoder import header_tuple
 from kafkalite.config import MIB

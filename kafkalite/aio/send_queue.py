@@ -20,12 +20,11 @@ from typing import Any, Final, NamedTuple
 from kafkalite.aio.serializing import ChunkReader, LazyReader
 from kafkalite.aio.task_sends import SendFailure
 from kafkalite.api import producer as sync
-from kafkalite.api.writing.commit_queue import RETRY_SECONDS
 from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
 from kafkalite.api.writing.send_owners import SendOwner, current_owner
-from kafkalite.api.writing.unstored_sends import POLL_SECONDS, unstored_sends
+from kafkalite.api.writing.unstored_sends import POLL_SECONDS, RETRY_SECONDS, unstored_sends
 from kafkalite.config import MIB
-from kafkalite.errors import ClosedError, KafkaTimeoutError
+from kafkalite.errors import ClosedError, KafkaliteError, KafkaTimeoutError
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
 from kafkalite.system import clock, lifecycle
@@ -151,8 +150,16 @@ class Place:
     def stop_lingering(self) -> None:
         """Do nothing: `wait` seals the batches, which may not exist yet."""
 
-    def wait(self, deadline: Deadline) -> None:
-        self._send_queue.advance(self, deadline)
+    def wait(self, deadline: Deadline) -> KafkaliteError | None:
+        return self._send_queue.advance(self, deadline)
+
+    @property
+    def error(self) -> BaseException | None:
+        """The error of a failed commit. A record that was refused, as an invalid one is, concerns only its sender."""
+        failure = self.call.failure
+        if failure is None or not failure.deliveries:
+            return None
+        return failure.error
 
     def is_error_taken(self) -> bool:
         assert self.call.failure is not None
@@ -399,15 +406,19 @@ class SendQueue:
 
     # Waiting, in any thread
 
-    def advance(self, place: Place, deadline: Deadline) -> None:
-        """Work on storing a place's records, or wait a moment. The loop and its threads may be unable to help."""
+    def advance(self, place: Place, deadline: Deadline) -> KafkaliteError | None:
+        """Work on storing a place's records, or wait a moment. The loop and its threads may be unable to help.
+
+        Returns the retriable error of a commit, if there is one.
+        """
         self._wait_while_queued(place)
-        if not place.is_queued or not self.producer._has_memory():
-            self.producer._seal_all()
-            error = self.producer._commit(deadline)
-            self.on_commit()
-            if error is not None:
-                clock.sleep(min(RETRY_SECONDS, deadline.left()))
+        if place.is_queued and self.producer._has_memory():
+            return None
+
+        self.producer._seal_all()
+        error = self.producer._commit(deadline)
+        self.on_commit()
+        return error
 
     def _wait_while_queued(self, place: Place) -> None:
         with self._lock:
@@ -433,8 +444,9 @@ class SendQueue:
         for place in places:
             while place.is_queued:
                 self._wait_while_queued(place)
-                if place.is_queued and not self.producer._has_memory():
-                    self.advance(place, deadline)
+                needs_memory = place.is_queued and not self.producer._has_memory()
+                if needs_memory and self.advance(place, deadline) is not None:
+                    clock.sleep(min(RETRY_SECONDS, deadline.left()))
                 if place.is_queued and deadline.passed():
                     raise KafkaTimeoutError(
                         f"a send to {place.destination} was not committed in the time allowed, and may still be: allow "

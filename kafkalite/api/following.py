@@ -1,4 +1,4 @@
-"""Key followers: `read(key=..., until=None)`.
+"""Followers: `read(until=None)`, and key followers in particular: `read(key=..., until=None)`.
 
 The key followers of a topic in one store handle share a `Scan`, a thread that reads the new records. When it meets a
 followed key, it marks those offsets as due for that key's followers, and wakes them. A `KeyFollower` reads its due
@@ -22,7 +22,7 @@ import copy
 import threading
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, repeat
@@ -32,8 +32,9 @@ from weakref import WeakSet, WeakValueDictionary
 from kafkalite import errors
 from kafkalite.api.handle import Handle
 from kafkalite.api.history import KeyReader
+from kafkalite.api.writing import write_order
 from kafkalite.backend import calls
-from kafkalite.backend.protocols import Fetched, KeyPage, KeyRange, Range, Reader, Source
+from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Range, Reader, Source
 from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import with_key
 from kafkalite.system import background, clock, greenlets, lifecycle
@@ -57,6 +58,25 @@ _locks: Final = defaultdict[int, threading.RLock](threading.RLock)
 
 The key is `lifecycle.forks`, so that a forked child gets a new lock: a thread of the parent may have held the old one.
 """
+
+
+class Follower:
+    """A `Reader` without an end. Before it waits, it stores the sends of this process to its topics, if it can."""
+
+    def __init__(self, reader: Reader, backend: Backend, topic_names: Sequence[str]) -> None:
+        self._reader = reader
+        self._backend = backend
+        self._topic_names = topic_names
+
+    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        """Return the next records, passed through `decode`. Raises StopIteration if none arrive within `timeout`."""
+        if write_order.has_sends(self._backend, self._topic_names):
+            # Do not use `suppress` here: Ctrl-C in its `__exit__` would drop the records.
+            try:
+                return self._reader.take(decode, 0)
+            except StopIteration:
+                write_order.try_store_sends(self._backend, self._topic_names, timeout)
+        return self._reader.take(decode, timeout)
 
 
 class Scan:

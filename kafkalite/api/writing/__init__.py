@@ -16,7 +16,7 @@ Modules:
 
     unstored_sends  keeps groups from passing an unstored send
     send_owners     which attempt has sent a record
-    write_order     keeps a direct write after earlier sends
+    write_order     stores the earlier sends that a read or a write could notice
 
 The terms for sends are those of `api`. Column and seal are from `formats`, and expectation and scheduled from
 `backend`.

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from kafkalite.api.writing.callbacks import Callbacks
 from kafkalite.api.writing.delivery import PendingBatch
+from kafkalite.api.writing.unstored_sends import RETRY_SECONDS
 from kafkalite.backend import calls
 from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.protocols import Commit, Writer
@@ -38,8 +39,6 @@ from kafkalite.system.locks import ProcessLock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 """The maximum size of the batches that are passed to the writer together."""
-RETRY_SECONDS: Final = 0.1
-"""The pause after a retriable error."""
 MIN_PRUNE_THRESHOLD: Final = 16
 """`CommitQueue.failed` is not pruned while it has fewer batches than this."""
 

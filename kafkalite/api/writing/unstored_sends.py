@@ -40,6 +40,8 @@ AUTOMATIC_FLUSH_SECONDS: Final = 5.0
 ERROR_GRACE_SECONDS: Final = 10.0
 """How long another thread or task has to take the error of its failed send, before a group raises it."""
 POLL_SECONDS: Final = 0.005
+RETRY_SECONDS: Final = 0.1
+"""The pause after a commit has raised a retriable error."""
 
 
 class Send(Protocol):
@@ -66,8 +68,15 @@ class Send(Protocol):
     def stop_lingering(self) -> None:
         """Make the records ready for a commit, without waiting for it."""
 
-    def wait(self, deadline: Deadline) -> None:
-        """Work on the commit, or wait for it. This may return before the records have an outcome."""
+    def wait(self, deadline: Deadline) -> KafkaliteError | None:
+        """Make one attempt at the commit, or wait for one. Return the retriable error that has stopped it, if any.
+
+        This may return before the records have an outcome.
+        """
+
+    @property
+    def error(self) -> BaseException | None:
+        """Why the records have failed, if they have."""
 
 
 class FailedSend(Send, Protocol):
@@ -151,7 +160,9 @@ class UnstoredSends:
         for send in sends:
             while self.is_pending(send):
                 # `within` applies the deadline to any request that `wait` makes to a server, too.
-                calls.within(deadline, send.wait, deadline)
+                error = calls.within(deadline, send.wait, deadline)
+                if error is not None and self.is_pending(send):
+                    clock.sleep(min(RETRY_SECONDS, deadline.left()))
                 if deadline.passed() and self.is_pending(send):
                     return send
         return None

@@ -1,26 +1,36 @@
-"""Keeps a direct write after its process's earlier sends to the same topic.
+"""A call on a topic first stores the earlier sends of its process that it could notice.
 
-The write first stores those sends. A write that only deletes, with tombstones for a compacted topic or by removing a
-key or a scheduled record, must work in a full store, where sends are stuck, so it waits only for the sends of its own
-keys.
+    a direct write                  those to its topic                      `store_sends_before`
+    a deletion                      those of its keys                       `store_sends_before`, `store_sends_of_key`
+    a scan, SQL                     those to its topic                      `before_read`
+    a lookup, a key's history       those of its key                        `before_read`
+    a group or a follower           those to its topics, if it can          `try_store_sends`
+
+Sends are stuck in a full store. A write then waits for them, and a read raises their error. Deletions and groups must
+still work there, because they make room.
 
 A producer's delivery callbacks wait for nothing: each would flush its producer, and hold up the other callbacks.
+
+These functions may block, so never call them under a store's WRITE lock. An event loop first asks `has_sends`.
 """
 
+import copy
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.writing.callbacks import is_in_producer_callback
-from kafkalite.api.writing.unstored_sends import Send, unstored_sends
+from kafkalite.api.writing.unstored_sends import AUTOMATIC_FLUSH_SECONDS, Send, unstored_sends
+from kafkalite.backend import calls
 from kafkalite.backend.operation import Append
 from kafkalite.backend.protocols import Backend, Commit
-from kafkalite.errors import KafkaTimeoutError
+from kafkalite.errors import KafkaliteError, KafkaTimeoutError
 from kafkalite.formats.records import batch
 from kafkalite.system.clock import Deadline
 
 Targets = Mapping[str, set[bytes] | None]
-"""By topic name, the keys and schedule ids whose sends a write must follow, or None for all sends."""
+"""By topic name, the keys and schedule ids whose sends a call must follow, or None for all sends."""
 
 
 def targets_of(commit: Commit) -> Targets:
@@ -55,7 +65,7 @@ def deleted_keys(append: Append) -> Sequence[bytes | None]:
 
 
 class EarlierSends:
-    """The sends that a write must follow. Only `store` waits, so an event loop may do the rest."""
+    """The sends that a call must follow. Only the `store` methods wait, so an event loop may do the rest."""
 
     def __init__(self, backend: Backend, targets: Targets) -> None:
         self._backend = backend
@@ -83,7 +93,7 @@ class EarlierSends:
         return not all(send.holds_back_groups for send in self._sends)
 
     def are_pending(self) -> bool:
-        """Return whether `store` may have to wait."""
+        """Return whether storing the sends may have to wait."""
         return self._may_have_moved() or any(map(unstored_sends.is_pending, self._sends))
 
     def store(self, deadline: Deadline) -> None:
@@ -98,6 +108,42 @@ class EarlierSends:
                 "not be overtaken: check whether that store is full or unreachable, and try again"
             )
 
+    def store_without_retries(self, deadline: Deadline) -> None:
+        """Store the sends, or raise the first error that prevents it."""
+        _store_without_retries(self._sends, deadline)
+        if self._may_have_moved():
+            _store_without_retries(self._find(), deadline)
+
+
+def _store_without_retries(sends: Sequence[Send], deadline: Deadline) -> None:
+    # All sends stop lingering before the first wait, so that they can share a commit.
+    for send in sends:
+        send.stop_lingering()
+
+    for send in sends:
+        while unstored_sends.is_pending(send):
+            error = calls.within(deadline, send.wait, deadline)
+            if not unstored_sends.is_pending(send):
+                break
+            if error is not None:
+                raise _error_for_read(error, send) from error
+            if deadline.passed():
+                raise KafkaTimeoutError(
+                    f"nothing was read, because an earlier send to {send.destination} is not stored yet: check whether "
+                    "that store is slow or unreachable, and try again"
+                )
+
+        if isinstance(send.error, KafkaliteError):
+            raise _error_for_read(send.error, send) from send.error
+
+
+def _error_for_read(error: KafkaliteError, send: Send) -> KafkaliteError:
+    """Return a copy of a send's error. The original belongs to its delivery, and other reads may raise it too."""
+    copied_error = copy.copy(error)
+    note = f"Nothing was read, because an earlier send to {send.destination} could not be stored."
+    copied_error.__notes__ = [*getattr(error, "__notes__", ()), note]
+    return copied_error
+
 
 def store_sends_before(backend: Backend, commit: Commit, deadline: Deadline) -> None:
     """Store the sends that a commit must follow."""
@@ -106,6 +152,41 @@ def store_sends_before(backend: Backend, commit: Commit, deadline: Deadline) -> 
 
 
 def store_sends_of_key(backend: Backend, topic_name: str, key: bytes) -> None:
-    """Store the earlier sends of one key."""
+    """Store the sends that the deletion of a key must follow."""
     if topic_name in unstored_sends.by_topic:
         EarlierSends(backend, {topic_name: {key}}).store(Deadline(DEFAULT_TIMEOUT))
+
+
+def before_read(backend: Backend, topic_name: str, key: bytes | None = None) -> None:
+    """Store the earlier sends to a topic, or those of one serialized key. If that fails, raise their error."""
+    if topic_name in unstored_sends.by_topic:
+        earlier_sends = EarlierSends(backend, {topic_name: None if key is None else {key}})
+        earlier_sends.store_without_retries(Deadline(min(DEFAULT_TIMEOUT, calls.allowance())))
+
+
+def try_store_sends(backend: Backend, topic_names: Iterable[str], timeout: float | None = None) -> None:
+    """Store the earlier sends to these topics, for a group or a follower. Those that cannot be stored are left.
+
+    `timeout` is that of the caller's own wait. Even a timeout of 0 allows `calls.GRACE_SECONDS` for the commit.
+    """
+    if not unstored_sends.by_topic:
+        return
+
+    seconds = min(AUTOMATIC_FLUSH_SECONDS, calls.allowance())
+    if timeout is not None:
+        seconds = min(seconds, max(timeout, calls.GRACE_SECONDS))
+    deadline = Deadline(seconds)
+    for name in topic_names:
+        if name in unstored_sends.by_topic:
+            with suppress(KafkaliteError):
+                EarlierSends(backend, {name: None}).store_without_retries(deadline)
+
+
+def has_sends(backend: Backend, topic_names: Iterable[str], key: bytes | None = None) -> bool:
+    """Return whether `before_read` or `try_store_sends` would have to wait. This does not wait itself."""
+    if not unstored_sends.by_topic:
+        return False
+
+    keys = None if key is None else {key}
+    targets = {name: keys for name in topic_names if name in unstored_sends.by_topic}
+    return EarlierSends(backend, targets).are_pending()
