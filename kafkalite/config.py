@@ -368,8 +368,9 @@ _WITH_EFFECT: Final = (
             "The application's name, used as the prefix of member ids."),
     Setting("group", "session_timeout_ms", int, 45_000, (1, INT64_MAX >> 24),
             "How long a stopped process, or an absent static member, keeps its partitions."),
-    Setting("group", "max_poll_interval_ms", int, 300_000, (1, INT32_MAX),
-            "How long a member may process in-flight records, or release partitions, before it is removed."),
+    Setting("group", "max_poll_interval_ms", int, -1, (1, INT32_MAX),
+            "How long a member may process in-flight records, or release partitions, before it is removed. -1 means "
+            "no limit, or 24 hours over `kafka://` (Kafka's default is 300000)."),
     Setting("group", "max_poll_records", int, 500, (1, 1_000_000),
             "Maximum number of records that poll() returns."),
     Setting("group", "on_error", str, "raise", ("raise", "skip", "dead_letter"),
@@ -395,7 +396,8 @@ _WITH_EFFECT: Final = (
             "Maximum number of records of a partition that the group may have delivered and not yet finished. Unless "
             "it is set, the limit of 2,000 applies to ranges of consecutive records instead of single records."),
     Setting("group_config", "share_record_lock_duration_ms", int, 30_000, (1, 3_600_000),
-            "How long a member may hold a record before it is redelivered."),
+            "How long a member may hold a record before it is redelivered. Unless it is set, it applies only to Kafka "
+            "clients."),
     Setting("group_config", "share_renew_acknowledge_enable", bool, True, (),
             "Whether Kafka clients may renew their locks (KIP-1222)."),
     Setting("group_config", "share_session_timeout_ms", int, 45_000, (1, INT32_MAX),

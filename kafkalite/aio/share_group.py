@@ -20,8 +20,8 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import enclosing
 from kafkalite.api import share_group as sync
-from kafkalite.api.groups.batch_loops import PolledRecords
 from kafkalite.api.groups.closer import Closer
+from kafkalite.api.groups.loops import PolledRecords
 from kafkalite.backend import calls
 from kafkalite.errors import ClosedError, noted_on
 from kafkalite.model import Record, ShareRecord
@@ -41,8 +41,11 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     """A member of a share group: a job queue over topics (KIP-932).
 
     Create one with `Store.share_group`, and use it in a single `async with` block. Requesting the next record
-    accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
-    record is delivered at least once, in no particular order.
+    accepts the previous one. Exiting the block normally accepts the records that a loop over a `poll` has passed. All
+    other in-flight records are delivered again. Each record is delivered at least once, in no particular order.
+
+    A member keeps its records however long they take, unless `acquire_timeout_ms` is set or its process is frozen for
+    45 s. Apache Kafka limits that time, and a request for more records raises `InvalidRecordStateError` after it.
 
     Acknowledgements are not part of a transaction. So inside a transaction of the same store, requesting records,
     `accept`, `reject` and `commit` raise `TransactionStateError`. Put the transaction inside the loop.
@@ -123,10 +126,12 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self._checked_sync()._acquisitions.withdraw()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if self._sync is not None:
-            self._sync._acquisitions.sends.begin_exit(is_clean=error is None)
-        with noted_on(error, "leaving the share group"):
-            await self.close()
+        try:
+            if self._sync is not None:
+                self._sync._begin_exit(is_clean=error is None)
+        finally:
+            with noted_on(error, "leaving the share group"):
+                await self.close()
 
     async def close(self) -> None:
         """Write the acknowledgements, release all other records, and leave the group. Later calls do nothing.
@@ -208,14 +213,14 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         return _Records(self, begin_iteration, timeout)
 
     async def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
-        """Accept the records of the previous `poll`, and return more.
+        """Accept the records of the previous `poll` that your loop has passed, and return more.
 
-        That accepts all records that you have not released or rejected, even if an exception or `break` has ended your
-        loop over them: the remaining ones are skipped, with a logged warning. Catch exceptions inside the loop, or use
-        `records`.
+        If an exception or `break` has ended that loop, the record at which it was left is released, and those that it
+        never reached are delivered again without using an attempt. A peek, such as `any(...)`, counts as such a loop,
+        so peek at `list(records)` instead. If there was no loop, all records are accepted. What you have accepted,
+        released or rejected yourself stays so.
 
-        All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
-        delivered before is returned alone.
+        A record that was delivered before is returned alone.
 
         Args:
             timeout: Seconds to wait for the first record. `None` waits forever.
@@ -228,6 +233,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             ConfigError: An argument is not valid.
             DeserializationError: The next record cannot be deserialized. The next `poll` rejects it.
             CorruptRecordError: A record batch is damaged. Its records are released.
+            InvalidRecordStateError: On Apache Kafka, the previous records took longer than the broker's locks last.
             UnknownTopicError: One of the group's topics, or its dead letter topic, was deleted.
             ConcurrentUseError: Another task is requesting records from this member.
             ClosedError: The member is closed, or is used outside its `async with` block.
@@ -331,9 +337,9 @@ class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
         self._get_iteration = begin_iteration
         self._iteration: sync.IterationState | None = None
 
-        # The iteration begins now, because "end" refers to this moment. On a connection, that would block the loop, so
-        # it is queued, and the first request waits for the result.
-        if group._context.is_remote:
+        # The iteration begins now, because "end" refers to this moment. On a connection, or with sends to store first,
+        # that would block the loop, so it is queued, and the first request waits for the result.
+        if group._context.is_remote or group._checked_sync()._acquisitions.has_sends_to_topics():
             self._get_iteration = group._call_queue.begin(begin_iteration).result
         else:
             self._iteration = begin_iteration()

@@ -41,7 +41,7 @@ class ShareOptions(TypedDict, Generic[T], total=False):
 
     priority: bool
     max_delivery_count: int
-    acquire_timeout_ms: int
+    acquire_timeout_ms: int | None
     dead_letter: str | T | None
 
 

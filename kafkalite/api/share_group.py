@@ -1,8 +1,8 @@
 """ShareGroup: a job queue over topics (KIP-932). `acquisitions` tracks the member's records.
 
-Members acquire records from the same partitions. An acquired record is locked for one member for `acquire_timeout_ms`.
-The member accepts it, releases it for another delivery, or rejects it. The record also becomes available again when its
-lock expires or the member's process exits. Records are not processed in order, even within a partition.
+Members acquire records from the same partitions. An acquired record is locked for one member, which accepts it,
+releases it for another delivery, or rejects it. The record also becomes available again when the member's process exits
+or is frozen, or after `acquire_timeout_ms` if that is set. Records are not processed in order, even within a partition.
 
 An iteration with `until="end"` reads in laps. The first lap goes to the end offsets at its start. If compaction has
 meanwhile replaced unread records with later ones, another lap goes to those (`catch_up`).
@@ -19,9 +19,9 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from kafkalite.api import enclosing
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
-from kafkalite.api.groups.batch_loops import BatchLoops, PolledRecords, UnreachedWarning
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.failed_jobs import default_topic_of_loop
+from kafkalite.api.groups.loops import PolledRecords
 from kafkalite.api.groups.subscription import check_dead_letter
 from kafkalite.api.handle import Owner
 from kafkalite.api.retries import EXPIRES, MIN_DEFERRAL, expires_within
@@ -61,8 +61,11 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
     """A member of a share group: a job queue over topics (KIP-932).
 
     Create one with `Store.share_group`, and use it in a single `with` block. Requesting the next record
-    accepts the previous one. Exiting the block, with or without an exception, releases the in-flight records. Each
-    record is delivered at least once, in no particular order.
+    accepts the previous one. Exiting the block normally accepts the records that a loop over a `poll` has passed. All
+    other in-flight records are delivered again. Each record is delivered at least once, in no particular order.
+
+    A member keeps its records however long they take, unless `acquire_timeout_ms` is set or its process is frozen for
+    45 s. Apache Kafka limits that time, and a request for more records raises `InvalidRecordStateError` after it.
 
     Acknowledgements are not part of a transaction. So inside a transaction of the same store, requesting records,
     `accept`, `reject` and `commit` raise `TransactionStateError`. Put the transaction inside the loop.
@@ -88,9 +91,6 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         self.group_id = config.group_id
 
         self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
-        self._polled_records: PolledRecords[ShareRecord[K, V]] | None = None
-        """The list that the last `poll` returned, unless it was empty."""
-        self._unreached_warning = UnreachedWarning(config.group_id)
         self._closer = Closer(config.group_id, threading.current_thread)
         self._leave_lock = threading.RLock()
         self._busy = threading.Lock()
@@ -129,9 +129,17 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             self._acquisitions.reconfigure(self._config)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._acquisitions.sends.begin_exit(is_clean=error is None)
-        with noted_on(error, "leaving the share group"):
-            self.close()
+        try:
+            self._begin_exit(is_clean=error is None)
+        finally:
+            with noted_on(error, "leaving the share group"):
+                self.close()
+
+    def _begin_exit(self, *, is_clean: bool) -> None:
+        """Record how the block has ended, before the member is closed. This does not block."""
+        self._acquisitions.sends.begin_exit(is_clean=is_clean)
+        if is_clean and self._acquisitions.is_usable:
+            self._acquisitions.confirm_at_exit()
 
     def __del__(self) -> None:
         if not getattr(self, "_closed", True) and self._is_entered and self._acquisitions.is_usable:
@@ -248,6 +256,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         def start_offsets() -> dict[TopicPartition, int]:
             return {TopicPartition(row["topic"], row["partition"]): row["start offset"] for row in member.describe()}
 
+        self._acquisitions.store_sends_to_topics()
         topics = self._backend.topics
         ends = member.end_offsets()
         states = [topics.recent(source.topic) for source in self._config.sources]
@@ -255,14 +264,14 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
 
     @lifecycle.resumable
     def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
-        """Accept the records of the previous `poll`, and return more.
+        """Accept the records of the previous `poll` that your loop has passed, and return more.
 
-        That accepts all records that you have not released or rejected, even if an exception or `break` has ended your
-        loop over them: the remaining ones are skipped, with a logged warning. Catch exceptions inside the loop, or use
-        `records`.
+        If an exception or `break` has ended that loop, the record at which it was left is released, and those that it
+        never reached are delivered again without using an attempt. A peek, such as `any(...)`, counts as such a loop,
+        so peek at `list(records)` instead. If there was no loop, all records are accepted. What you have accepted,
+        released or rejected yourself stays so.
 
-        All returned records are locked from now on, so process them within `acquire_timeout_ms`. A record that was
-        delivered before is returned alone.
+        A record that was delivered before is returned alone.
 
         Args:
             timeout: Seconds to wait for the first record. `None` waits forever.
@@ -275,6 +284,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             ConfigError: An argument is not valid.
             DeserializationError: The next record cannot be deserialized. The next `poll` rejects it.
             CorruptRecordError: A record batch is damaged. Its records are released.
+            InvalidRecordStateError: On Apache Kafka, the previous records took longer than the broker's locks last.
             UnknownTopicError: One of the group's topics, or its dead letter topic, was deleted.
             ConcurrentUseError: Another thread is requesting records from this member.
             ClosedError: The member is closed, or is used outside its `with` block.
@@ -287,12 +297,11 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         enclosing.refuse_delivery(self._backend, self.group_id)
 
         with self._closer, self._exclusive():
-            self._warn_of_unreached_records()
             acquisitions.confirm(is_poll=True)
             # Records that an iterator has left in flight become ready again, so this poll returns them first.
             acquisitions.switch_to(Unacknowledged(is_poll=True))
 
-            records: PolledRecords[ShareRecord[K, V]] = PolledRecords()
+            records: list[ShareRecord[K, V]] = []
             while not acquisitions.is_stopped and len(records) < max_records:
                 acquired = acquisitions.take()
                 if acquired is None:
@@ -313,31 +322,11 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
             # A `stop` stays in effect until a poll has reported it with an empty list.
             if not records:
                 acquisitions.is_stopped = False
-                return records
-
-            records._loops = BatchLoops()
-            self._polled_records = records
-            return records
+                return PolledRecords()
+            return acquisitions.track(records)
 
         # `_closer` has suppressed an error, because another thread has closed the group.
         return []
-
-    def _warn_of_unreached_records(self) -> None:
-        """Warn if a poll is about to accept records that the loops over the previous one never reached."""
-        polled_records, self._polled_records = self._polled_records, None
-        if polled_records is None or polled_records._loops is None:
-            return
-        unreached_count = polled_records._loops.take_unreached_count()
-        in_flight = self._acquisitions.in_flight
-        if not unreached_count or not in_flight.is_poll:
-            return
-
-        # The program may have put other objects in the list.
-        records = [item for item in polled_records[-unreached_count:] if isinstance(item, ShareRecord)]
-        unreached = {(record.topic, record.partition, record.offset) for record in records}
-        # Records that the program has acknowledged by itself are no longer in flight.
-        if unacknowledged := unreached.intersection(in_flight.records):
-            self._unreached_warning.issue(len(unacknowledged))
 
     @lifecycle.resumable
     def _next(self, iteration: "IterationState", timeout: float | None) -> ShareRecord[K, V] | None:
@@ -524,6 +513,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
     def commit(self) -> None:
         """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
 
+        After a loop over a `poll`, this first accepts what the next `poll` would. It does not inside that loop, or if
+        you have acknowledged any of those records yourself.
+
         Raises:
             InvalidRecordStateError: Since the last call, acknowledgements arrived after their locks had expired, or
                 may have been lost with a connection. Expect those records again. The others are written.
@@ -627,7 +619,9 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig)
         Raises:
             UnsupportedError: The store is an Apache Kafka cluster.
         """
-        lags = self._checked_acquisitions().member.lag()
+        acquisitions = self._checked_acquisitions()
+        acquisitions.store_sends_to_topics()
+        lags = acquisitions.member.lag()
         return dict(sorted(lags.items()))
 
     def describe(self) -> list[dict[str, object]]:
@@ -659,13 +653,14 @@ class IterationState:
         self.is_over = False
 
 
-def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: int, priority: object) -> None:
+def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: int | None, priority: object) -> None:
     """Raise `InvalidGroupIdError` or `ConfigError` for settings that no share group can have."""
     check_group_id(group_id)
     if not isinstance(priority, bool):
         raise ConfigError(f"priority={priority!r} is not valid: pass True, and list the most urgent topic first")
     _check_number("max_delivery_count", max_delivery_count, MAX_DELIVERY_COUNT)
-    _check_number("acquire_timeout_ms", acquire_timeout_ms, MAX_ACQUIRE_TIMEOUT_MS)
+    if acquire_timeout_ms is not None:
+        _check_number("acquire_timeout_ms", acquire_timeout_ms, MAX_ACQUIRE_TIMEOUT_MS)
 
 
 def check_reading(until: object, max_records: int | None, timeout: float | None) -> None:

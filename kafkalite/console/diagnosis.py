@@ -74,12 +74,13 @@ def _is_blocked(partition: GroupPartition) -> bool:
 
 
 def _stalled_members(group: GroupInfo) -> list[GroupMember]:
-    stalled = {
-        (partition.topic, partition.partition)
-        for partition in group.partitions
-        if partition.stalled_since_ms is not None
-    }
-    return [member for member in group.members if not stalled.isdisjoint(member.partitions)]
+    """Return the owners of the stalled partitions, and all readers of those that have no owner."""
+    stalled = [partition for partition in group.partitions if partition.stalled_since_ms is not None]
+    owners = {partition.owner for partition in stalled}
+    shared = {(partition.topic, partition.partition) for partition in stalled if partition.owner is None}
+    return [
+        member for member in group.members if member.member_id in owners or not shared.isdisjoint(member.partitions)
+    ]
 
 
 def _member_name(member: GroupMember) -> str:

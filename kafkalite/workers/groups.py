@@ -20,6 +20,7 @@ from kafkalite.api.groups.failed_jobs import dead_letter_topic
 from kafkalite.api.groups.subscription import check_topics, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.share_group import ShareGroup
+from kafkalite.api.writing import write_order
 from kafkalite.backend.calls import within
 from kafkalite.backend.catch_up import GroupLaps
 from kafkalite.backend.protocols import (
@@ -61,6 +62,8 @@ from kafkalite.workers.timeouts import Timeout
 
 _log: Final = log("kafkalite.workers")
 DEFAULT_RETRIES: Final = 4
+DEFAULT_LOCK_MS: Final = 30_000
+"""How long the locks of a frozen worker last, unless the group has an `acquire_timeout_ms`."""
 MIN_LOCK_MS: Final = 2000
 """A shorter lock could expire between two rounds of the supervisor."""
 CALL_SECONDS: Final = 0.4
@@ -117,6 +120,7 @@ class PooledConsumerGroup:
 
         check_topics(self.backend, subscription, dead_letter)
         _warn_of_idle_workers(self._group, workers)
+        write_order.try_store_sends(self.backend, subscription.names(topics.names), None)
         if until == "end":
             self.laps = _laps(self.backend, self.job.group_id, subscription.names(topics.names))
         return True
@@ -171,7 +175,7 @@ class PooledShareGroup:
         self._member = self.backend.share_member(config)
         """It never joins the group, and only acts for the workers."""
         self.laps: GroupLaps | None = None
-        self.timeout_ms = config.acquire_timeout_ms
+        self.timeout_ms = _lock_ms(config)
         self.job = Job(
             connect=self.backend.opener(),
             make_work=ShareWork,
@@ -186,6 +190,7 @@ class PooledShareGroup:
     def prepare(self, _workers: int, until: object, _must_stop: Callable[[], bool]) -> bool:
         """Find the ends."""
         _warn_of_new_store(self.backend, [source.topic.name for source in self._config.sources])
+        self._group._acquisitions.store_sends_to_topics()
         if until == "end":
             _wait_for_due_records(self.backend, [source.topic for source in self._config.sources])
             self.laps = self._group._laps(self._member)
@@ -480,9 +485,16 @@ def _attempts(retries: object, max_attempts: int | None = None) -> int:
     return retries + 1
 
 
+def _lock_ms(config: ShareConfig) -> int:
+    """Return how long a worker's locks last after the supervisor has renewed them."""
+    if config.acquire_timeout_ms is None:
+        return DEFAULT_LOCK_MS
+    return max(config.acquire_timeout_ms, MIN_LOCK_MS)
+
+
 def _share_config(group: "ShareGroup[Any, Any]", retries: int | None, on_error: Any, dead_letter: Any) -> ShareConfig:
     """Return the group's configuration, with the pool's delivery limit and dead letter topic."""
-    config = group._config._replace(acquire_timeout_ms=max(group._config.acquire_timeout_ms, MIN_LOCK_MS))
+    config = group._config._replace(acquire_timeout_ms=_lock_ms(group._config))
     if retries is not None:
         config = config._replace(max_delivery_count=_attempts(retries, MAX_DELIVERY_COUNT))
     return config._replace(dead_letter=dead_letter_topic(group._backend, config, on_error, dead_letter))

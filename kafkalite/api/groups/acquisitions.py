@@ -4,9 +4,16 @@
 
 A record that is released or returned becomes available to the group again. Only a release counts its delivery.
 
+`progress` decides which records of a poll's list are accepted. Of the others, the one at which the loop was left is
+released, and those that it never reached are returned.
+
 The next acquisition writes the pending acknowledgements; without one, the background thread does so within 100 ms. A
 member acquires as many records as it processes in about `BATCH_SECONDS`, so slow work is shared evenly and fast work
 needs few commits. Ready records that were never delivered return to the group, and that delivery does not count.
+
+Unless the member has a time limit, the background thread renews the locks of its in-flight and pending records. It
+names them, so that a lock which the member does not know of, as after Ctrl-C in an exchange, still expires. In a pool,
+the supervisor renews the locks instead.
 
 An acknowledgement that finishes a record waits for the earlier sends of this process (`api.writing.unstored_sends`).
 The member acquires no records meanwhile.
@@ -22,12 +29,15 @@ import math
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
+from kafkalite.api.groups.loops import Loops, PolledRecords
+from kafkalite.api.groups.progress import Progress, Reach
+from kafkalite.api.writing import write_order
 from kafkalite.api.writing.unstored_sends import POLL_SECONDS, SendBarrier, unstored_sends
 from kafkalite.backend import calls
 from kafkalite.backend.protocols import (
@@ -60,12 +70,14 @@ MAX_ACQUIRED: Final = 4096
 MAX_ACQUIRED_BYTES: Final = 4 << 20
 BATCH_SECONDS: Final = 0.1
 PREFETCH_SECONDS: Final = 0.5
-"""How long a pool's worker keeps records that it has not started. After that, other workers may acquire them."""
+"""How long a member keeps records that it has not started. After that, other workers may acquire them."""
 PRIORITY_PREFETCH_SECONDS: Final = 0.08
 """`PREFETCH_SECONDS` for any member with priorities. With the next exchange, an urgent record waits at most 100 ms."""
 WRITE_SECONDS: Final = 0.1
 """How long acknowledgements may be pending before the background thread writes them."""
 RETRY_SECONDS: Final = 1.0
+RENEW_SECONDS: Final = 5.0
+"""How often a member without a time limit renews its locks. They last at least six times as long."""
 SEND_WAIT_SECONDS: Final = 1.0
 """The longest single wait for earlier sends. After it, `stop` and a canceled task are noticed."""
 _FINISHING_TYPES: Final = AcknowledgeType.ACCEPT, AcknowledgeType.REJECT
@@ -81,20 +93,29 @@ class AcquiredRecord(NamedTuple):
     record: ShareRecord[Any, Any]
     error: DeserializationError | None
     until_ms: int
-    """When the record's lock expires."""
+    """When the record's lock expires, unless it is renewed."""
     was_delivered: bool = False
     """Whether an earlier loop left the record in flight. That delivery counts, even if the record is ready again."""
+
+
+class PolledList(NamedTuple):
+    """The list that a poll has returned, and the program's loops over it."""
+
+    records: list[ShareRecord[Any, Any]]
+    loops: Loops
+    progress: Progress
 
 
 class Unacknowledged:
     """The in-flight records of one iterator, or of the last `poll`."""
 
-    __slots__ = ("is_poll", "records")
+    __slots__ = ("is_poll", "polled", "records")
 
     def __init__(self, *, is_poll: bool = False) -> None:
         self.records: dict[tuple[str, int, int], AcquiredRecord] = {}
         """The records by topic, partition and offset."""
         self.is_poll = is_poll
+        self.polled: PolledList | None = None
 
 
 class Acquisitions:
@@ -117,16 +138,15 @@ class Acquisitions:
 
         self._backend = backend
         self._group_id = config.group_id
+        self._topic_names = [source.topic.name for source in config.sources]
+        self._request_after_sends: Deadline | None = None
+        """The deadline of the last request for records that has stored the sends to these topics."""
         self._outage = Outage(f"acknowledging records of share group {config.group_id!r}")
         self._is_worker = is_worker
         self._is_closed = False
 
-        self._prefetch_seconds = 0.0
-        """How long records may stay ready before they are returned to the group, or 0 for no limit."""
-        if config.has_priority:
-            self._prefetch_seconds = PRIORITY_PREFETCH_SECONDS
-        elif is_worker:
-            self._prefetch_seconds = PREFETCH_SECONDS
+        self._prefetch_seconds = PRIORITY_PREFETCH_SECONDS if config.has_priority else PREFETCH_SECONDS
+        """How long records may stay ready before they are returned to the group."""
         self._prefetch_end_ms = math.inf
         """When to return the ready records, by `_now_ms`."""
         self._sizer = AcquisitionSizer()
@@ -142,12 +162,18 @@ class Acquisitions:
         self._refusals: list[str] = []
         """Descriptions of the acknowledgements that were refused since the last `commit`."""
         self._is_write_scheduled = False
+        self._is_renewal_scheduled = False
         self._remote_call = calls.Resumable()
 
     @property
     def is_usable(self) -> bool:
         """Whether this is the process that created the member, and the store is still open."""
         return self.forks == lifecycle.forks and self._backend.is_open
+
+    @property
+    def _are_locks_renewed(self) -> bool:
+        """Whether in-flight records stay locked after their `until_ms`."""
+        return self._is_worker or not self.member.has_time_limit
 
     def _now_ms(self) -> int:
         """Read the clock by which the records' locks expire."""
@@ -164,6 +190,15 @@ class Acquisitions:
         """Join the group."""
         self.member.join()
         self.sends.open()
+        self.store_sends_to_topics()
+
+    def has_sends_to_topics(self) -> bool:
+        """Return whether this process has unstored sends to the member's topics. Does not block."""
+        return write_order.has_sends(self._backend, self._topic_names)
+
+    def store_sends_to_topics(self, timeout: float | None = None) -> None:
+        """Try briefly to store those sends. A failure is ignored, so that the member can drain a full store."""
+        write_order.try_store_sends(self._backend, self._topic_names, timeout)
 
     def leave(self) -> None:
         """Write the acknowledgements, release the in-flight records, return the ready ones, and leave the group."""
@@ -171,6 +206,7 @@ class Acquisitions:
         self.sends.begin_exit(is_clean=False)
         self.member.wake()
         with self._lock:
+            self._return_unreached()
             for acquired in self.in_flight.records.values():
                 self._add_pending(acquired, AcknowledgeType.RELEASE)
             self.in_flight.records.clear()
@@ -207,6 +243,7 @@ class Acquisitions:
         A record that could not be deserialized is rejected instead, so that the new loop does not raise it again.
         """
         with self._lock:
+            self._return_unreached()
             for acquired in reversed(self.in_flight.records.values()):
                 if acquired.error is None:
                     self._ready.appendleft(acquired._replace(was_delivered=True))
@@ -218,19 +255,102 @@ class Acquisitions:
         if self._pending:
             self._schedule_write()
 
+    def track(self, records: list[ShareRecord[Any, Any]]) -> PolledRecords[ShareRecord[Any, Any]]:
+        """Return a poll's in-flight records as a list whose loops decide which of them are accepted."""
+        loops = Loops()
+        self.in_flight.polled = PolledList(records, loops, Progress(len(records)))
+        return PolledRecords.of(records, loops)
+
     def confirm(self, *, is_poll: bool) -> None:
-        """Accept the in-flight records, and reject those that could not be deserialized.
+        """Finish the in-flight records, because the program asks for more.
 
         A poll does not confirm the records of an iterator, nor an iterator those of a poll.
         """
         in_flight = self.in_flight
-        if in_flight.records and in_flight.is_poll is is_poll:
-            with self._lock:
-                for acquired in in_flight.records.values():
-                    kind = AcknowledgeType.ACCEPT if acquired.error is None else AcknowledgeType.REJECT
-                    self._add_pending(acquired, kind)
-                in_flight.records.clear()
-            self._schedule_write()
+        if in_flight.is_poll is not is_poll:
+            return
+
+        polled = in_flight.polled
+        if polled is not None:
+            rest = polled.progress.rest_at_request(polled.loops.furthest())
+            if rest.current is None and rest.ahead:
+                # The loop was never advanced. Unless some delivery counts, that could repeat forever.
+                rest = Reach(rest.ahead[0], rest.ahead[1:])
+            self._confirm_list(polled, rest)
+        elif in_flight.records:
+            self._accept_in_flight()
+
+    def confirm_at_exit(self) -> None:
+        """Accept the records that a loop over a poll's list has passed, because the block has ended normally."""
+        polled = self.in_flight.polled
+        if polled is None or self._is_closed:
+            return
+        furthest = polled.loops.furthest()
+        # Without a loop, any record may have been used. So `leave` releases them all, which counts their deliveries.
+        if furthest is not None:
+            self._confirm_list(polled, polled.progress.rest_at_exit(furthest))
+
+    def _confirm_at_commit(self) -> None:
+        """Confirm a poll's list, unless the program is still looping over it, or is acknowledging it by itself."""
+        with self._lock:
+            polled = self.in_flight.polled
+            if polled is None or polled.loops.running():
+                return
+            # Such a program may have handed the other records to threads, which commit as each of them finishes.
+            has_own_acknowledgements = len(self.in_flight.records) < len(polled.records)
+            if not has_own_acknowledgements:
+                self.confirm(is_poll=True)
+
+    def _confirm_list(self, polled: PolledList, rest: Reach) -> None:
+        """Accept the in-flight records of a poll's list, except for `rest`."""
+        with self._lock:
+            if rest.current is not None:
+                self._give_back([polled.records[rest.current]], AcknowledgeType.RELEASE)
+            self._give_back([polled.records[index] for index in rest.ahead], AcknowledgeType.RETURN)
+            self.in_flight.polled = None
+            polled.loops.clear()
+            self._accept_in_flight()
+
+    def _return_unreached(self) -> None:
+        """End a poll's list unconfirmed, and return the records that no loop has reached. The caller holds `_lock`."""
+        polled = self.in_flight.polled
+        if polled is None:
+            return
+
+        furthest = polled.loops.furthest()
+        if furthest is not None:
+            self._give_back([polled.records[index] for index in furthest.ahead], AcknowledgeType.RETURN)
+        self.in_flight.polled = None
+        polled.loops.clear()
+
+    def _give_back(self, records: Iterable[Record[Any, Any]], kind: AcknowledgeType) -> None:
+        """Release or return those of these records that are still in flight. The caller holds `_lock`."""
+        for record in records:
+            acquired = self.in_flight.records.pop((record.topic, record.partition, record.offset), None)
+            if acquired is not None:
+                self._add_pending(acquired, AcknowledgeType.RELEASE if acquired.was_delivered else kind)
+
+    def _accept_in_flight(self) -> None:
+        """Accept the in-flight records, and reject those that could not be deserialized.
+
+        Raises `InvalidRecordStateError` afterward if the broker's time limit has passed. The user has not chosen that
+        limit, and would not know that the work is repeated.
+        """
+        late_record = None
+        with self._lock:
+            records = self.in_flight.records
+            if self.member.has_imposed_limit:
+                now_ms = self._now_ms()
+                late_record = next((entry.record for entry in records.values() if entry.until_ms <= now_ms), None)
+
+            for acquired in records.values():
+                kind = AcknowledgeType.ACCEPT if acquired.error is None else AcknowledgeType.REJECT
+                self._add_pending(acquired, kind)
+            records.clear()
+
+        self._schedule_write()
+        if late_record is not None:
+            raise self._expiry_error(late_record)
 
     def take(self) -> AcquiredRecord | None:
         """Put the next ready record in flight, and return it, if there is one. Skips those whose locks have expired."""
@@ -244,7 +364,7 @@ class Acquisitions:
 
             while self._ready:
                 acquired = self._ready.popleft()
-                if acquired.until_ms > now_ms:
+                if acquired.until_ms > now_ms or (acquired.was_delivered and self._are_locks_renewed):
                     record = acquired.record
                     self.in_flight.records[record.topic, record.partition, record.offset] = acquired
                     return acquired
@@ -301,20 +421,34 @@ class Acquisitions:
 
         with self._lock:
             acquired = self.in_flight.records.pop((record.topic, record.partition, record.offset), None)
-            # A worker cannot tell when its locks expire, because its supervisor renews them.
-            if acquired is None or (acquired.until_ms <= self._now_ms() and not self._is_worker):
-                status = "is not in flight" if acquired is None else "was in flight until its lock expired"
+            if acquired is None:
                 raise InvalidRecordStateError(
-                    f"offset {record.offset} of topic {record.topic!r}, partition {record.partition}, {status}: it is "
-                    "already finished, or will be delivered again; allow more time with acquire_timeout_ms="
+                    f"{_describe(record)} is not in flight: it is already finished, or will be delivered again; "
+                    "acknowledge each record once, before you ask for more"
                 )
+            if acquired.until_ms <= self._now_ms() and not self._are_locks_renewed:
+                raise self._expiry_error(record)
             delay_ms = math.ceil(delay * 1000)
             self._add_pending(acquired, kind, delay_ms, message)
         self._schedule_write()
 
+    def _expiry_error(self, record: Record[Any, Any]) -> InvalidRecordStateError:
+        """Return the error for a record that was finished after the member's time limit."""
+        if self.member.has_imposed_limit:
+            remedy = (
+                "kafkalite cannot renew locks on Apache Kafka, so increase the group's share.record.lock.duration.ms, "
+                "produce slow jobs in smaller batches, or keep the queue in a kafkalite store or server"
+            )
+        else:
+            remedy = "allow more time with acquire_timeout_ms=, or omit that limit"
+        return InvalidRecordStateError(
+            f"{_describe(record)} was in flight until its lock expired, and will be delivered again: {remedy}"
+        )
+
     def commit(self) -> None:
         """Write the acknowledgements now. Raises `InvalidRecordStateError` for those refused since the last call."""
         self.sends.check()
+        self._confirm_at_commit()
         while self._exchange() is None:
             self.sends.flush()
 
@@ -323,7 +457,7 @@ class Acquisitions:
         if refusals:
             raise InvalidRecordStateError(
                 f"the share group {self._group_id!r} did not confirm some acknowledgements ({'; '.join(refusals)}), so "
-                "expect these records again; if their locks expired, allow more time with acquire_timeout_ms="
+                "expect these records again; a lock ends at acquire_timeout_ms, or if its process is frozen"
             )
 
     def _add_pending(
@@ -372,6 +506,46 @@ class Acquisitions:
             self._is_write_scheduled = True
             background.after(RETRY_SECONDS, _weak_task(self._write_pending))
 
+    # Renewing
+
+    def _schedule_renewal(self) -> None:
+        if not self._is_renewal_scheduled and not self.member.has_time_limit:
+            background.after(RENEW_SECONDS, _weak_task(self._keep_locks))
+            self._is_renewal_scheduled = True
+
+    def _keep_locks(self) -> None:
+        """Renew the locks in the background thread, and schedule the next renewal, while the member has records."""
+        with self._lock:
+            self._is_renewal_scheduled = False
+            has_records = bool(self._ready or self.in_flight.records or self._pending)
+            if self._is_closed or not self.is_usable or not has_records:
+                return
+            self._schedule_renewal()
+
+        try:
+            self._renew()
+        except ClosedError:
+            return
+        except KafkaliteError as error:
+            rarely.warning("share group %r could not renew the locks of its records: %s", self._group_id, error)
+
+    def _renew(self) -> None:
+        """Renew the locks of the records that were delivered. Unlike other exchanges, this waits for no sends."""
+        with self._exchange_lock:
+            with self._lock:
+                left_in_flight = [acquired for acquired in self._ready if acquired.was_delivered]
+                renewals = _renewals([*self.in_flight.records.values(), *left_in_flight], self._pending)
+            if not renewals or self._is_closed:
+                return
+
+            # A refused renewal is not reported, because the record's acknowledgement will be.
+            exchange = Exchange(renewals)
+            self.member.exchange(exchange)
+            self.archived_count += exchange.archived_count
+            if exchange.has_lost_locks:
+                with self._lock:
+                    self._ready.clear()
+
     # Acquiring
 
     def next_count(self) -> int:
@@ -390,6 +564,12 @@ class Acquisitions:
             # The server did not respond before the deadline.
             return False
         if may_have_records:
+            return True
+
+        # Sends that are stuck get one attempt in each request.
+        if deadline is not self._request_after_sends and self.has_sends_to_topics():
+            self._request_after_sends = deadline
+            self.store_sends_to_topics(deadline.timeout())
             return True
         return self.member.wait(
             ends, deadline, is_stopping=lambda: self.is_stopped or self._is_closed, sleep=self.sleep
@@ -483,6 +663,7 @@ class Acquisitions:
                 # Queue the unwritten acknowledgements again, before those that other threads have added since.
                 for partition, acknowledgements in exchange.acknowledgements.items():
                     self._pending[partition] = [*acknowledgements, *self._pending.get(partition, ())]
+                    self._schedule_renewal()
             if exchange.has_lost_locks:
                 self._ready.clear()
 
@@ -520,16 +701,17 @@ class Acquisitions:
             records += _deserialize(partition, batch)
 
         # A single record needs no time limit, because one record of each acquisition is always delivered.
-        has_time_limit = self._prefetch_seconds > 0 and len(records) > 1
+        may_return_some = len(records) > 1
         with self._lock:
             self._sizer.begin(len(records))
             self._ready.extend(records)
-            if has_time_limit:
+            self._schedule_renewal()
+            if may_return_some:
                 self._prefetch_end_ms = self._now_ms() + 1000 * self._prefetch_seconds
             else:
                 self._prefetch_end_ms = math.inf
 
-        if has_time_limit:
+        if may_return_some:
             background.after(self._prefetch_seconds, _weak_task(self._check_prefetch, self._prefetch_end_ms))
 
     def _check_prefetch(self, end_ms: float) -> None:
@@ -591,6 +773,28 @@ class AcquisitionSizer:
                 self._target_count = min(MAX_ACQUIRED, self._target_count * 2)
             self._acquired_count = 0
         return self._target_count
+
+
+def _describe(record: Record[Any, Any]) -> str:
+    return f"offset {record.offset} of topic {record.topic!r}, partition {record.partition},"
+
+
+def _renewals(
+    records: Iterable[AcquiredRecord], pending: Mapping[TopicPartition, Sequence[Acknowledgement]]
+) -> dict[TopicPartition, list[Acknowledgement]]:
+    """Return the acknowledgements that renew the locks of these records, one for each run of offsets."""
+    renewals = {
+        partition: [Acknowledgement(entry.first, entry.last, AcknowledgeType.RENEW) for entry in acknowledgements]
+        for partition, acknowledgements in pending.items()
+    }
+    for acquired in records:
+        offset = acquired.record.offset
+        runs = renewals.setdefault(acquired.partition, [])
+        if runs and runs[-1].last == offset - 1:
+            runs[-1] = runs[-1]._replace(last=offset)
+        else:
+            runs.append(Acknowledgement(offset, offset, AcknowledgeType.RENEW))
+    return renewals
 
 
 def _weak_task(method: Callable[..., None], *arguments: object) -> Callable[[], None]:

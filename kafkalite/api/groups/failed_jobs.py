@@ -21,7 +21,7 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-from kafkalite.runtime.log import warn_visibly
+from kafkalite.runtime.log import log
 
 SUFFIX: Final = ".dead-letters"
 RETENTION_MS: Final = 30 * 24 * 60 * 60 * 1000
@@ -70,7 +70,7 @@ def default_topic_of_loop(backend: Backend, config: ShareConfig) -> TopicState |
     try:
         return _open_default_topic(backend, config, name)
     except _UNUSABLE as error:
-        warn_visibly(
+        log().warning(
             f"share group {config.group_id!r} will discard its failed jobs, because it cannot keep them in the topic "
             f"{name!r}: {error}. Pass dead_letter=TOPIC to keep them in another topic"
         )

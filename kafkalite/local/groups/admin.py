@@ -64,6 +64,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG, KeyedRecord
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import records_of_kind
+from kafkalite.system import clock
 
 DESCRIBE_TIMEOUT: Final = 1.0
 """Seconds that a description waits for the write lock, to remove dead members."""
@@ -469,7 +470,11 @@ def _share_partitions(
         )
         reader = group_id if key.topic.name in subscribed_names else None
         waiting_since_ms = _ready_since(engine, key, progress) if progress.delayed else oldest_ms
-        activities.append(Activity(partition, reader, waiting_since_ms, progress.written_at_ms))
+        activity = Activity(partition, reader, waiting_since_ms, progress.written_at_ms)
+        if progress.longest_held is not None:
+            held_ms = clock.awake_ms() - progress.longest_held.since_ms
+            activity = activity._replace(holder=progress.longest_held.owner, held_since_ms=clock.now_ms() - held_ms)
+        activities.append(activity)
 
     joined_at_ms = max((member.join_timestamp_ms for member in members), default=0)
     return mark_stalled(activities, joined_at_ms, _finished_timestamps(engine, topics))

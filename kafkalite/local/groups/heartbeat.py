@@ -221,10 +221,13 @@ class HeartbeatService:
             other.record_deadline(member.deadline_ms, member.deadline_version)
 
     def _check_poll_interval(self, member: Membership, now_ms: int, *, is_late: bool) -> None:
-        """Fence a member that has not polled for too long. Time spent waiting for records does not count."""
+        """Fence a member that has a time limit and has not polled within it. Waiting for records does not count."""
+        max_interval_ms = member.settings["max_poll_interval_ms"]
+        if max_interval_ms == -1:
+            return
+
         # This value changes with each record that the application requests, which counts as a poll.
         progress = member.file.progress()
-        max_interval_ms = member.settings["max_poll_interval_ms"]
         if member.is_waiting or is_late or member.progress != progress:
             member.progress = progress
             member.polled_ms = now_ms

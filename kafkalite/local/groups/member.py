@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from kafkalite.backend.operation import Append
 from kafkalite.backend.topic_state import TopicState, matching
+from kafkalite.config import INT32_MAX
 from kafkalite.errors import ClosedError, FencedMemberError, KafkaliteError
 from kafkalite.formats.codec.group_records import LOCAL_HOST, ConsumerGroupCurrentMemberAssignment, TopicMetadata
 from kafkalite.formats.codec.internal_records import OffsetCommits, decode
@@ -230,6 +231,11 @@ class Membership:
             assignor_name, _ = resolve_assignor(strategy)
             assignors = (assignor_name,)
 
+        rebalance_timeout_ms = settings["max_poll_interval_ms"]
+        if rebalance_timeout_ms == -1:
+            # Kafka's record of a member has no value for "no limit".
+            rebalance_timeout_ms = INT32_MAX
+
         return Join(
             member_id=self.member_id,
             topics=topics,
@@ -237,7 +243,7 @@ class Membership:
             instance_id=settings["group_instance_id"],
             assignors=assignors,
             session_timeout_ms=settings["session_timeout_ms"],
-            rebalance_timeout_ms=settings["max_poll_interval_ms"],
+            rebalance_timeout_ms=rebalance_timeout_ms,
             client_id=settings["client_id"],
             client_host=self._host,
             rack_id=self.rack_id,
@@ -400,7 +406,7 @@ class Membership:
         self.on_activity()
 
     def stop_waiting(self) -> None:
-        """Mark the member as processing. It now has `max_poll_interval_ms` to poll again."""
+        """Mark the member as processing. If it has a `max_poll_interval_ms`, that begins now."""
         self.is_waiting = False
         self.polled_ms = clock.awake_ms()
         self.on_activity()

@@ -4,6 +4,9 @@ The rule treats each member of a consumer group as one reader, and likewise all 
 reader shows activity in a partition when it moves the offset or acknowledges a record there, and when it gets its
 assignment. A partition is stalled if a record has waited there for `STALL_MS`, without such activity for as long.
 
+In a share group, other members continue beside one that hangs. So a partition is also stalled if one member has held
+a record of it for `STALL_MS`, whatever the others do.
+
 Two waits do not count, which the offset's metadata helps to recognize (`wait_notes`, `retry_note`):
 
 - A batch fills for `max_wait`.
@@ -29,7 +32,7 @@ from kafkalite.model import GroupPartition
 from kafkalite.system import clock
 
 STALL_MS: Final = 60_000
-"""Well above the default interval of automatic commits, and below `max_poll_interval_ms`, which removes a member."""
+"""Well above the default interval of automatic commits."""
 
 
 class Activity(NamedTuple):
@@ -41,6 +44,9 @@ class Activity(NamedTuple):
     """None if no record is ready to be processed."""
     committed_at_ms: int
     """When this partition's offset last moved, or a record was acknowledged there, or 0."""
+    holder: str | None = None
+    """In a share group, the member that has held a record of the partition for longest."""
+    held_since_ms: int = 0
 
 
 FinishedTimestamp = Callable[[GroupPartition], int | None]
@@ -50,7 +56,10 @@ FinishedTimestamp = Callable[[GroupPartition], int | None]
 def mark_stalled(
     activities: Sequence[Activity], assigned_at_ms: int, finished_timestamp: FinishedTimestamp
 ) -> tuple[GroupPartition, ...]:
-    """Return the partitions, with `stalled_since_ms` set in those that are stalled."""
+    """Return the partitions, with `stalled_since_ms` set in those that are stalled.
+
+    If the cause is a record that a member of a share group holds, that member becomes the partition's `owner`.
+    """
     latest_start_ms = clock.now_ms() - STALL_MS
 
     @cache
@@ -78,4 +87,12 @@ def mark_stalled(
             since_ms = max(since_ms, turn_at_ms)
         return since_ms if since_ms <= latest_start_ms else None
 
-    return tuple(activity.partition._replace(stalled_since_ms=stalled_since_ms(activity)) for activity in activities)
+    def marked(activity: Activity) -> GroupPartition:
+        since_ms = stalled_since_ms(activity)
+        if activity.holder is None or activity.held_since_ms > latest_start_ms:
+            return activity.partition._replace(stalled_since_ms=since_ms)
+        if since_ms is None or activity.held_since_ms < since_ms:
+            since_ms = activity.held_since_ms
+        return activity.partition._replace(stalled_since_ms=since_ms, owner=activity.holder)
+
+    return tuple(map(marked, activities))

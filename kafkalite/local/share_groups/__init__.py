@@ -15,7 +15,8 @@ Terms:
 
     *delivery window*    The range of offsets whose delivery state a share partition tracks.
     *span*               Adjacent records of the delivery window that are in one state.
-    *acquisition lock*   Reserves records for the member that acquired them, until a deadline.
+    *acquisition lock*   Reserves records for the member that acquired them, until a deadline. A member without a time
+                         limit keeps renewing it, so the deadline passes only if its process is frozen.
     *retry*              A record that was released with a delay, and waits outside the delivery window.
     *excused*            Of a delivery: it does not count if its acquisition lock expires or its member is gone.
 

@@ -56,12 +56,16 @@ MAX_LETTERS_PER_COMMIT: Final = 250
 REMOTE_PREFIX: Final = "remote-"
 OWN_MEMBER_ID: Final = re.compile(f"({LOCAL_PREFIX}|{REMOTE_PREFIX})[0-9a-f]+")
 """The ids of kafkalite's own members. That of a Kafka share consumer starts with the id that the client chose."""
+SESSION_MS: Final = 45_000
+"""How long the locks of a member without a time limit outlast its last renewal. It is a consumer's default session."""
 UNDECIDED_MS: Final = 200
 """How long a member acquires nothing at or after a record of an open transaction before it tries again."""
 
 
 class LocalShareMember:
-    """A `ShareMember` whose locks are valid as long as its member file exists."""
+    """A `ShareMember` whose locks end, at the latest, with its member file."""
+
+    has_imposed_limit = False
 
     def __init__(
         self,
@@ -87,9 +91,10 @@ class LocalShareMember:
             engine,
             config.group_id,
             max_delivery_count=config.max_delivery_count,
-            acquire_timeout_ms=config.acquire_timeout_ms,
+            acquire_timeout_ms=SESSION_MS if config.acquire_timeout_ms is None else config.acquire_timeout_ms,
             has_dead_letter=config.dead_letter is not None,
             client=client,
+            has_time_limit=config.acquire_timeout_ms is not None,
         )
 
         self._partition_counts = [0] * len(config.sources)
@@ -112,10 +117,19 @@ class LocalShareMember:
         self._ranks = {source.topic.name: rank for rank, source in enumerate(config.sources)}
         """Each topic's place in the order of priority. The most urgent one has 0."""
 
+    @property
+    def has_time_limit(self) -> bool:
+        return self._state.has_time_limit
+
+    @property
+    def lock_ms(self) -> int:
+        """How long a lock lasts without a renewal."""
+        return self._state.acquire_timeout_ms
+
     def join(self) -> None:
         # In a forked child this reopens the store, which then has member files of its own.
         self._engine.check_open()
-        self._check_group_config()
+        self._apply_group_config()
         names = [source.topic.name for source in self._config.sources]
 
         def enter(snapshot: WritableSnapshot) -> list[Append]:
@@ -140,12 +154,16 @@ class LocalShareMember:
             self.abandon()
             raise
 
-    def _check_group_config(self) -> None:
-        """Raise `ConfigError` if a limit was set on the group, and this member has another one."""
+    def _apply_group_config(self) -> None:
+        """Adopt a time limit that was set on the group. Raises `ConfigError` if this member has other limits."""
         overrides = self._engine.read(group_config.overrides, self._config.group_id)
+        if not self.has_time_limit and "share_record_lock_duration_ms" in overrides:
+            self._state.acquire_timeout_ms = overrides["share_record_lock_duration_ms"]
+            self._state.has_time_limit = True
+
         for argument, setting, value in (
             ("max_delivery_count", "share_delivery_count_limit", self._config.max_delivery_count),
-            ("acquire_timeout_ms", "share_record_lock_duration_ms", self._config.acquire_timeout_ms),
+            ("acquire_timeout_ms", "share_record_lock_duration_ms", self.lock_ms),
         ):
             if overrides.get(setting, value) != value:
                 raise ConfigError(

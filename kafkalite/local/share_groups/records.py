@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from kafkalite.backend.dead_letter import dead_letter
 from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.operation import Append, Priority
-from kafkalite.backend.protocols import Acknowledgement, AcquiredBatch, Fetched, Source
+from kafkalite.backend.protocols import Acknowledgement, AcknowledgeType, AcquiredBatch, Fetched, Source
 from kafkalite.backend.read_limits import prefix_within
 from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError
 from kafkalite.formats.records.budget import is_budget_spent
@@ -126,11 +126,12 @@ class HeldRecords:
         return Columns([offset], [0], [record_key], [value], [headers])
 
     def remove(self, key: SharePartitionKey, acknowledgements: Iterable[Acknowledgement]) -> None:
-        """Forget acknowledged records."""
+        """Forget acknowledged records, unless their locks were only renewed."""
         if not self._size:
             return
-        for offset, _ in self.matching(key, acknowledgements):
-            self._size -= self._rows[key].pop(offset)[_ROW_SIZE]
+        for offset, acknowledgement in self.matching(key, acknowledgements):
+            if acknowledgement.type is not AcknowledgeType.RENEW:
+                self._size -= self._rows[key].pop(offset)[_ROW_SIZE]
 
 
 class SharePartitionReader:

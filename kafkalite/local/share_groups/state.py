@@ -8,7 +8,7 @@ keeps the last value of each key, so Kafka's incremental ShareUpdate is not need
 only in the index, in a separate table that a rebuild leaves empty:
 
     key      LOCKS, then the key of the partition's ShareSnapshot
-    value    boot id (16), then for each lock: first and last offset, expiry in ms since boot (8 each),
+    value    boot id (16), then for each lock: first and last offset, expiry and start in ms since boot (8 each),
              delivery count (2), whether the delivery is excused (1), length of the owner's name (1), and the name
 
 One LMDB transaction changes both, so they always agree. Acquiring records only writes a lock: unlike an
@@ -19,8 +19,8 @@ The row also keeps why a record was discarded, until its dead letter is written,
 has the form of a lock with a delivery count of 0, and its text in place of the owner's name.
 
 An owner is a member's id (`membership`). A suspend of this machine counts only against a server's clients, so their
-expiries are stored by the boot clock, which includes suspends. All others, and all that are loaded, are by the awake
-clock, which does not.
+expiries are stored by the boot clock, which includes suspends. All other times, and all that are loaded, are by the
+awake clock, which does not.
 
 A member does not scan a partition whose records are all finished until its log changes, or its first retry is due: a
 lock or a new retry needs an unfinished record, and only a group without members can be reset.
@@ -101,7 +101,7 @@ LOCAL_PREFIX: Final = "share-"
 """The prefix of the id of a member that has opened the store itself, and not through a server."""
 MAX_RECHECK_MS: Final = 5000
 """The longest single wait for a retry. Its due time follows the wall clock, which may jump during a wait."""
-_LOCK: Final = Struct(">QQQH?B")
+_LOCK: Final = Struct(">QQQQH?B")
 _BOOT_ID_SIZE: Final = 16
 _MAX_CAUSE_BYTES: Final = 255
 """The length of a cause's text is stored in one byte."""
@@ -221,6 +221,8 @@ class SharePartitionProgress(NamedTuple):
     """When the earliest retry is due. This and the next time are in ms since the Unix epoch."""
     written_at_ms: int
     """When the durable state last changed, or 0 if there is none."""
+    longest_held: RecordSpan | None
+    """Of the records in flight, those that were acquired first."""
 
 
 class _Decoded(NamedTuple):
@@ -256,6 +258,8 @@ class ShareState:
     acquire_timeout_ms: int = 0
     has_dead_letter: bool = False
     client: Client = EMBEDDED
+    has_time_limit: bool = True
+    """If not, `acquire_timeout_ms` is only how long the owner's locks last without a renewal."""
 
     def __post_init__(self) -> None:
         self.owner = NO_OWNER
@@ -521,10 +525,11 @@ class ShareState:
             start = lowest_retry.first
             failed_attempts = lowest_retry.delivery_count
         earliest_retry = retries.earliest(snapshot, key.state_key) if retry_count else None
+        dead_owners = self._dead_owners(partition)
 
         return SharePartitionProgress(
             start_offset=start,
-            in_flight=partition.in_flight(now_ms, self._dead_owners(partition)),
+            in_flight=partition.in_flight(now_ms, dead_owners),
             unfinished=partition.unfinished(end) + retry_count,
             end=end,
             delayed=retry_count,
@@ -532,6 +537,7 @@ class ShareState:
             window_start=partition.start_offset,
             retry_due_ms=None if earliest_retry is None else earliest_retry.due_ms,
             written_at_ms=0 if loaded.stored is None else loaded.stored.write_timestamp_ms,
+            longest_held=min(partition.held(now_ms, dead_owners), key=lambda span: span.since_ms, default=None),
         )
 
     def describe(self, keys: Sequence[SharePartitionKey]) -> list[dict[str, object]]:
@@ -631,7 +637,8 @@ class ShareState:
                     _add_removed(step, key, first, last, loaded.log_start_offset)
             # Records that were removed from the log are not delivered again, so they must not be reported as refused.
             in_log = _from_offset(acknowledgements, loaded.log_start_offset)
-            outputs = partition.step(Acknowledge(self.owner, in_log, step.is_atomic), now_ms)
+            may_be_late = not self.has_time_limit
+            outputs = partition.step(Acknowledge(self.owner, in_log, step.is_atomic, may_be_late), now_ms)
         elif partition.spans:
             outputs = partition.step(ExpireLocks(), now_ms)
 
@@ -1084,7 +1091,8 @@ def _pack_locks(locks: Sequence[AcquisitionLock]) -> bytes | None:
     for lock in locks:
         owner = lock.owner.encode()
         until_ms = lock.until_ms + _suspended_ms(lock.owner)
-        parts += (_LOCK.pack(lock.first, lock.last, until_ms, lock.delivery_count, lock.is_excused, len(owner)), owner)
+        fields = lock.first, lock.last, until_ms, lock.since_ms, lock.delivery_count, lock.is_excused, len(owner)
+        parts += (_LOCK.pack(*fields), owner)
     return b"".join(parts)
 
 
@@ -1098,7 +1106,7 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
     position = _BOOT_ID_SIZE
     try:
         while position < len(row):
-            first, last, until_ms, delivery_count, is_excused, owner_size = _LOCK.unpack_from(row, position)
+            first, last, until_ms, since_ms, delivery_count, is_excused, owner_size = _LOCK.unpack_from(row, position)
             position += _LOCK.size
             owner = row[position : position + owner_size].decode()
             position += owner_size
@@ -1109,7 +1117,7 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
             if is_of_another_boot:
                 # The lock times out instead of being dropped, so that its delivery counts.
                 until_ms = _EXPIRED_MS
-            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms, is_excused))
+            locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms, is_excused, since_ms))
     except (struct.error, UnicodeDecodeError):
         return []
     return locks

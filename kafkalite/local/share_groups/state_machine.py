@@ -17,7 +17,8 @@ member that acquired it, and acknowledged individually. So instead of one commit
 `snapshot` is the durable state: start offset, states and delivery counts. An acquired record appears there as it was
 before. `locks` may be lost safely: the acquired records are then available again, and that delivery does not count.
 Each event carries its time, in ms on a clock that all users of the locks share. Every event first frees the records
-whose deadlines have passed, so a late acknowledgement is always refused.
+whose deadlines have passed, so a late acknowledgement is refused. Only a member without a time limit may be late, as
+long as no other event has freed its records: its deadline serves to notice a frozen process, and this one is running.
 
 A delivery also counts if its lock expires or its owner is gone, unless it was excused. The excuse ends with the lock.
 
@@ -99,7 +100,8 @@ DONE: Final = frozenset({RecordState.ACKNOWLEDGED, RecordState.ARCHIVED})
 class RecordSpan(NamedTuple):
     """Records `first` to `last` (inclusive), all in one state.
 
-    `until_ms` is when an acquired record's lock expires. It is 0 in all other states.
+    `until_ms` is when an acquired record's lock expires, and `since_ms` when it began, which a renewal does not change.
+    Both are 0 in all other states.
     """
 
     first: int
@@ -109,6 +111,7 @@ class RecordSpan(NamedTuple):
     owner: str = NO_OWNER
     until_ms: int = 0
     is_excused: bool = False
+    since_ms: int = 0
 
 
 class StoredSpan(NamedTuple):
@@ -136,6 +139,7 @@ class AcquisitionLock(NamedTuple):
     owner: str
     until_ms: int
     is_excused: bool = False
+    since_ms: int = 0
 
 
 # Events. Those on the hot path are not frozen, which would triple the time to create them.
@@ -168,6 +172,8 @@ class Acknowledge:
     owner: str
     acknowledgements: Sequence[Acknowledgement]
     is_atomic: bool = False
+    may_be_late: bool = False
+    """Whether the member has no time limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +306,7 @@ class SharePartition:
                         lock.owner,
                         lock.until_ms,
                         lock.is_excused,
+                        lock.since_ms,
                     )
                     self._put(index, locked_span)
         self._normalize()
@@ -307,7 +314,7 @@ class SharePartition:
     def snapshot(self) -> PartitionSnapshot:
         """Return the durable state."""
         batches: list[StoredSpan] = []
-        for first, last, current_state, current_count, _, _, _ in self.spans:
+        for first, last, current_state, current_count, _, _, _, _ in self.spans:
             state = current_state
             delivery_count = current_count
             if state is RecordState.ACQUIRED:
@@ -327,9 +334,9 @@ class SharePartition:
     def locks(self) -> list[AcquisitionLock]:
         """Return the locks, which may be lost."""
         return [
-            AcquisitionLock(span.first, span.last, span.delivery_count, span.owner, span.until_ms, span.is_excused)
-            for span in self.spans
-            if span.state is RecordState.ACQUIRED
+            AcquisitionLock(first, last, delivery_count, owner, until_ms, is_excused, since_ms)
+            for first, last, state, delivery_count, owner, until_ms, is_excused, since_ms in self.spans
+            if state is RecordState.ACQUIRED
         ]
 
     # Queries
@@ -386,13 +393,17 @@ class SharePartition:
                 count -= min(span.last + 1, end_offset) - span.first
         return count
 
-    def in_flight(self, now_ms: int, dead_owners: frozenset[str] = frozenset()) -> int:
-        """Count the records that are locked for live members."""
-        return sum(
-            span.last + 1 - span.first
+    def held(self, now_ms: int, dead_owners: frozenset[str] = frozenset()) -> list[RecordSpan]:
+        """Return the records that are locked for live members."""
+        return [
+            span
             for span in self.spans
             if span.state is RecordState.ACQUIRED and span.until_ms > now_ms and span.owner not in dead_owners
-        )
+        ]
+
+    def in_flight(self, now_ms: int, dead_owners: frozenset[str] = frozenset()) -> int:
+        """Count the records that are locked for live members."""
+        return sum(span.last + 1 - span.first for span in self.held(now_ms, dead_owners))
 
     def next_deadline(self) -> int | None:
         """Return when the next lock expires, in ms, or None if there is none."""
@@ -427,11 +438,16 @@ class SharePartition:
             if 0 <= last - first < event.max_records:
                 delivery_count = 1
                 until_ms = now_ms + self.acquire_timeout_ms
-                self.spans = [RecordSpan(first, last, RecordState.ACQUIRED, delivery_count, event.owner, until_ms)]
+                state = RecordState.ACQUIRED
+                self.spans = [RecordSpan(first, last, state, delivery_count, event.owner, until_ms, since_ms=now_ms)]
                 return [Acquired(first, last, delivery_count, until_ms)]
 
-        outputs = self._expire(now_ms)
-        outputs += self._handle(event, now_ms)
+        if isinstance(event, Acknowledge) and event.may_be_late:
+            outputs = self._handle(event, now_ms)
+            outputs += self._expire(now_ms)
+        else:
+            outputs = self._expire(now_ms)
+            outputs += self._handle(event, now_ms)
         self._discard_exhausted()
         self._normalize()
         return outputs
@@ -532,7 +548,7 @@ class SharePartition:
                 last = min(last, span.first + isolated_count - 1)
 
             part = span if last == span.last else span._replace(last=last)
-            part = _transition(part, Trigger.ACQUIRE, event.owner, until_ms)
+            part = _transition(part, Trigger.ACQUIRE, event.owner, until_ms, now_ms)
             self._put(index, part)
             outputs.append(Acquired(part.first, part.last, part.delivery_count, until_ms))
             remaining_count -= last - span.first + 1
@@ -696,7 +712,7 @@ def _is_undelivered(span: RecordSpan) -> bool:
 
 
 def _transition(
-    span: RecordSpan, cause: AcknowledgeType | Trigger, owner: str = NO_OWNER, until_ms: int = 0
+    span: RecordSpan, cause: AcknowledgeType | Trigger, owner: str = NO_OWNER, until_ms: int = 0, since_ms: int = 0
 ) -> RecordSpan:
     """Return a span after an event, according to `TRANSITIONS`."""
     state = TRANSITIONS[span.state, cause]
@@ -711,4 +727,4 @@ def _transition(
         delivery_count -= 1
     elif span.is_excused and cause in (Trigger.TIME_OUT, Trigger.ABANDON):
         delivery_count -= 1
-    return RecordSpan(span.first, span.last, state, delivery_count, owner, until_ms)
+    return RecordSpan(span.first, span.last, state, delivery_count, owner, until_ms, since_ms=since_ms)

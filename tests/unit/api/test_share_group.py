@@ -182,11 +182,11 @@ def test_record_released_after_the_end_does_not_delay_it(store: Store, jobs: Top
         assert lag(group) == 1
 
 
-def test_poll_accepts_the_one_before_and_leaving_releases_the_last(store: Store, jobs: Topic[bytes, int]) -> None:
+def test_poll_accepts_the_one_before_and_leaving_accepts_the_last(store: Store, jobs: Topic[bytes, int]) -> None:
     with store.share_group("g", [jobs]) as group:
         assert [record.value for record in group.poll(max_records=3)] == [0, 1, 2]
         assert [record.value for record in group.poll(max_records=3)] == [3, 4, 5]
-    assert drained(store, jobs) == [(3, 2), (4, 2), (5, 2), *((value, 1) for value in range(6, 10))]
+    assert drained(store, jobs) == [(value, 1) for value in range(6, 10)]
 
 
 def test_acquisition_size_targets_a_tenth_of_a_second_of_work(manual_clock: ManualClock) -> None:
@@ -406,7 +406,7 @@ def test_dropped_member_warns_and_releases_its_lock(
     groups[0].__enter__().poll(max_records=1)
     with pytest.warns(ResourceWarning, match="ShareGroup 'g'"):
         groups.clear()
-    manual_clock.jump(31)
+    manual_clock.jump(46)
     assert drained(store, jobs)[0] == (0, 2)
 
 

@@ -679,11 +679,25 @@ class KafkaMember:
             elif error.code() == client_code("AUTO_OFFSET_RESET"):
                 self._on_stopped(key, error)
             elif error.code() == client_code("MAX_POLL_EXCEEDED"):
-                rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
+                self._on_poll_interval_exceeded()
             else:
                 failed = _member_failure(error, self._name)
                 if self._error is None and not isinstance(failed, KafkaTimeoutError):  # The library retries a timeout.
                     self._error = failed
+
+    def _on_poll_interval_exceeded(self) -> None:
+        """Report that the library has left the group. It rejoins by itself, and the in-flight records come again.
+
+        Unless the user has chosen that limit, this is an error: the slow record could otherwise repeat forever.
+        """
+        is_chosen = 0 < self._config.settings["max_poll_interval_ms"] <= MAX_POLL_INTERVAL_MS
+        if is_chosen or self._config.is_worker:
+            rarely.warning("group %r: this member did not poll in time, and is rejoining", self.group_id)
+            return
+        self._error = FencedMemberError(
+            f"{self._name}: this member has not asked for records within {MAX_POLL_INTERVAL_MS} ms, which is the limit "
+            "over kafka://, so its unconfirmed records are delivered again: split the work, or use a job queue"
+        )
 
     def _on_stopped(self, key: PartitionKey, error: KafkaError) -> None:
         """Handle the event with which the library stops a partition."""
@@ -1123,7 +1137,11 @@ def _new_consumer(
     if config.is_worker:
         values["client_software_name"] = WORKER_SOFTWARE
         values |= worker_settings(cluster, topics, config.group_id, config.subscription)
-    poll_interval_ms = max(settings["max_poll_interval_ms"], protocol_settings.get("session_timeout_ms", 0))
+
+    poll_interval_ms = settings["max_poll_interval_ms"]
+    if poll_interval_ms == -1:
+        poll_interval_ms = MAX_POLL_INTERVAL_MS
+    poll_interval_ms = max(poll_interval_ms, protocol_settings.get("session_timeout_ms", 0))
     return cluster.client(
         ConsumerClient,
         group_id=config.group_id,

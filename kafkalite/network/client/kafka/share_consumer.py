@@ -76,6 +76,9 @@ class KafkaShareMember:
     """A `ShareMember` on a Kafka cluster. Creating one checks that the broker applies the member's limits."""
 
     member_id = ""
+    has_time_limit = True
+    has_imposed_limit = True
+    """confluent-kafka cannot renew locks (KIP-1222)."""
 
     def __init__(
         self, cluster: KafkaCluster, connection: ClusterConnection, topics: Topics, config: ShareConfig
@@ -104,7 +107,8 @@ class KafkaShareMember:
         """The unacknowledged messages that the API holds."""
         self._until_ms = 0
         """When the locks of the last poll expire."""
-        self._check_limits()
+        self._check_limit("max_delivery_count", DELIVERY_LIMIT)
+        self._lock_ms = self._check_limit("acquire_timeout_ms", LOCK_DURATION)
 
     # Joining
 
@@ -114,25 +118,23 @@ class KafkaShareMember:
         except InvalidRequestError:  # this broker has no settings per group
             return {}
 
-    def _check_limits(self) -> None:
-        """Raise `UnsupportedError` unless the member's limits equal the broker's. A client cannot choose its own."""
-        config = self._config
-        entries = self._group_configs()
-        for name, setting in (("max_delivery_count", DELIVERY_LIMIT), ("acquire_timeout_ms", LOCK_DURATION)):
-            entry = entries.get(setting)
-            if entry is None:  # the broker has one value for all groups
-                broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
-                of_broker = self._cluster.configs(self._name, kafka.ResourceType.BROKER, str(broker.id))
-                entry = of_broker.get(f"group.{setting}")
-            if entry is None:
-                raise UnsupportedError(
-                    f"{self._cluster.name} does not report its group.{setting}, so {name} is unknown"
-                )
-            if getattr(config, name) != int(entry.value):
-                raise UnsupportedError(
-                    f"{name}={getattr(config, name)} differs from the {entry.value} that {self._cluster.name} applies "
-                    f"to {self._name}: pass {name}={entry.value}, or change {entry.name} on the cluster"
-                )
+    def _check_limit(self, name: str, setting: str) -> int:
+        """Return a limit of the broker. Raises `UnsupportedError` if the member has another, which it cannot choose."""
+        entry = self._group_configs().get(setting)
+        if entry is None:  # the broker has one value for all groups
+            broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
+            of_broker = self._cluster.configs(self._name, kafka.ResourceType.BROKER, str(broker.id))
+            entry = of_broker.get(f"group.{setting}")
+        if entry is None:
+            raise UnsupportedError(f"{self._cluster.name} does not report its group.{setting}, so {name} is unknown")
+
+        own_limit = getattr(self._config, name)
+        if own_limit not in (None, int(entry.value)):
+            raise UnsupportedError(
+                f"{name}={own_limit} differs from the {entry.value} that {self._cluster.name} applies "
+                f"to {self._name}: pass {name}={entry.value}, or change {entry.name} on the cluster"
+            )
+        return int(entry.value)
 
     def _configure_group(self) -> None:
         """Set those of `GROUP_CONFIGS` that the group does not have yet, and wait until a broker shows them."""
@@ -292,7 +294,7 @@ class KafkaShareMember:
             if self._consumer is None or self._buffered:
                 return True
             messages: list[Any] = list(self._consumer.poll(min(WAIT_SECONDS, deadline.left())))
-            self._until_ms = clock.boot_ms() + self._config.acquire_timeout_ms
+            self._until_ms = clock.boot_ms() + self._lock_ms
             self._buffered = {
                 (message.topic(), message.partition(), message.offset()): message
                 for message in messages

@@ -48,13 +48,19 @@ from kafkalite.system.wakeup import NO_LOGS, Wait
 WAIT_SECONDS: Final = 0.2
 """The longest single wait for records. After it, `stop` and a canceled task are noticed."""
 MAX_RENEW_SECONDS: Final = 5.0
+DEFAULT_LOCK_MS: Final = 30_000
+"""The least time for which any server keeps the locks of a member without a time limit, unless they are renewed."""
 
 
 class ServerShareMember:
     """A `ShareMember` that runs on a kafkalite server."""
 
+    has_imposed_limit = False
+
     def __init__(self, connection: ClusterConnection, config: ShareConfig) -> None:
         self.member_id = ""
+        self.has_time_limit = config.acquire_timeout_ms is not None
+        self._lock_ms = DEFAULT_LOCK_MS if config.acquire_timeout_ms is None else config.acquire_timeout_ms
         self._connection = connection
         self._group_id = config.group_id
         self._sources = {source.topic.name: source for source in config.sources}
@@ -65,9 +71,10 @@ class ServerShareMember:
         self._settings = ShareSettings(
             topics=[ShareTopic(name=source.topic.name, topic_id=source.topic.topic_id) for source in config.sources],
             max_delivery_count=config.max_delivery_count,
-            acquire_timeout_ms=config.acquire_timeout_ms,
+            acquire_timeout_ms=self._lock_ms,
             dead_letter=dead_letter,
             has_priority=config.has_priority,
+            has_no_time_limit=not self.has_time_limit,
         )
 
         self._link: BrokerLink | None = None
@@ -87,6 +94,9 @@ class ServerShareMember:
             if response.failure is not None:
                 raise error_of(response.failure)
             self.member_id = response.member_id
+            if self._settings.has_no_time_limit:
+                self.has_time_limit = response.time_limit_ms > 0
+                self._lock_ms = response.time_limit_ms if self.has_time_limit else DEFAULT_LOCK_MS
         except BaseException:
             self._disconnect()
             raise
@@ -144,7 +154,7 @@ class ServerShareMember:
             max_records=min(exchange.max_records, 2**31 - 1),
             ends=_numbers(exchange.ends),
         )
-        until_ms = clock.boot_ms() + self._settings.acquire_timeout_ms  # the server's lock starts later
+        until_ms = clock.boot_ms() + self._lock_ms  # the server's lock starts later
 
         try:
             self._connection.renew_login(self._link, deadline)

@@ -58,6 +58,8 @@ class ShareSettings(Struct):
     acquire_timeout_ms: Int32
     dead_letter: ShareTopic | None = None
     has_priority: Boolean = False
+    has_no_time_limit: Boolean = field("1+", tag=0, default=False)
+    """Whether the member renews its own locks. Only a server that lacks this field uses `acquire_timeout_ms` then."""
 
 
 class OffsetRange(Struct):
@@ -152,6 +154,8 @@ class ShareResponse(Struct):
     numbers: Sequence[PartitionNumber] = ()
     partitions: Sequence[PartitionState] = ()
     removed: Sequence[RemovedRange] = field("1+", tag=0, default=())
+    time_limit_ms: Int32 = field("1+", tag=1, default=0)
+    """JOIN: the time limit that a member without one has adopted from its group's settings, or 0."""
 
 
 SHARE = Api(FIRST_KEY + 4, ShareRequest, ShareResponse, first=1, last=1, flexible=0)

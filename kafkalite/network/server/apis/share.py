@@ -76,7 +76,9 @@ async def share(request: ShareRequest, call: Call) -> ShareResponse:
                     # Charging nothing makes the client wait out the quota that its earlier dead letters have used.
                     call.charge(0)
                 await call.broker.share_groups.attach(AttachedMember(member, config, call.stream))
-                return ShareResponse(member_id=member.member_id)
+                has_adopted_limit = config.acquire_timeout_ms is None and member.has_time_limit
+                time_limit_ms = member.lock_ms if has_adopted_limit else 0
+                return ShareResponse(member_id=member.member_id, time_limit_ms=time_limit_ms)
             case ShareAction.EXCHANGE:
                 return await _exchange(request, call)
             case ShareAction.WAIT:
@@ -112,7 +114,8 @@ def _config(request: ShareRequest, call: Call) -> ShareConfig:
     dead_letter = None
     if dead_letter_topic is not None:
         dead_letter = authorized_topic(call, dead_letter_topic.name, dead_letter_topic.topic_id, "WRITE")
-    limits = settings.max_delivery_count, settings.acquire_timeout_ms
+    acquire_timeout_ms = None if settings.has_no_time_limit else settings.acquire_timeout_ms
+    limits = settings.max_delivery_count, acquire_timeout_ms
     return ShareConfig(request.group_id, sources, *limits, dead_letter, settings.has_priority)
 
 

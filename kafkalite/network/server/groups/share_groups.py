@@ -139,7 +139,7 @@ class ShareGroups:
         for member_id in member_ids:
             attached = self.attached.get((group_id, member_id))
             if attached is not None:
-                attached.stream.keep_open(attached.config.acquire_timeout_ms / 1000)
+                attached.stream.keep_open(attached.member.lock_ms / 1000)
 
     # Heartbeats
 

@@ -388,7 +388,7 @@ def test_member_that_never_polls_is_removed(store: Store, topic: Topic[Any, Any]
 
 def test_waiting_does_not_count_as_being_stuck(store: Store, topic: Topic[Any, Any]) -> None:
     calls = Calls()
-    with store.consumer_group("g", topic, **calls.settings()) as group:
+    with store.consumer_group("g", topic, max_poll_interval_ms=300_000, **calls.settings()) as group:
         list(group.records(until="end"))
         member = membership(group)
 

@@ -43,9 +43,9 @@ def test_a_lost_connection_frees_its_records_and_the_member_joins_again(local: S
         with local.share_group("g", "jobs") as other:
             assert [delivered.value for delivered in other.records(until="end", timeout=0)] == [b"b", b"c"]
             member_of(group)._link.interrupt()
-            assert [(delivered.value, delivered.delivery_count) for delivered in other.poll(timeout=PATIENCE)] == [
-                (b"a", 2)
-            ]
+            [again] = other.poll(timeout=PATIENCE)
+            assert (again.value, again.delivery_count) == (b"a", 2)
+            other.release(again)
         group.accept(record)
         with pytest.raises(InvalidRecordStateError, match=r"accept offsets 0 to 0 .* connection was lost"):
             group.commit()
