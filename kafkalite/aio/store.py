@@ -23,6 +23,7 @@ from kafkalite.aio.forwarding import in_thread
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
+from kafkalite.aio.reading import after_sends
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
@@ -223,6 +224,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     ) -> AsyncIterator[Record[Any, Any]]:
         """Read multiple topics without a consumer group.
 
+        It first stores this process's earlier sends to the topics. If that fails, it raises their error, except with
+        `until=None`.
+
         Canceling a task that is waiting for the next record does not skip any record.
 
         Args:
@@ -251,7 +255,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         handles = [handle_of(topic) for topic in topics]
         # With `nothing_yet`, the reader raises instead of sleeping, and the iterator waits in the event loop.
         open_reader = partial(self._sync._reader, handles, start, until, nothing_yet)
-        return RecordIterator(self, open_reader)
+        names = [topic if isinstance(topic, str) else topic.name for topic in handles]
+        store_sends = partial(self._sync._store_sends, handles, until)
+        open_reader, in_thread = after_sends(self._context, names, start, store_sends, open_reader)
+        return RecordIterator(self, open_reader, in_thread=in_thread)
 
     async def sql(
         self,
@@ -266,6 +273,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
         compacted topic contains the latest record of each key. The query sees the records that are visible at the time
         of the call. It skips a stream's tombstones, unless it names `_is_tombstone`, `_value` or `_value_bytes`.
+        It first stores this process's earlier sends to its topics, and raises their error if that fails.
 
         A query that ends in `EMIT CHANGES` or `EMIT FINAL` follows one topic indefinitely, and may join it with
         compacted topics. Its rows are changes: see `Row.key` and `Row.deleted`.

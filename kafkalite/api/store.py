@@ -20,6 +20,7 @@ from kafkalite import config as config_table
 from kafkalite.api import enclosing
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
+from kafkalite.api.following import Follower
 from kafkalite.api.handle import Handle, finish_sends, producer_defaults
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.positions import open_reader
@@ -236,6 +237,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     ) -> Iterator[Record[Any, Any]]:
         """Read multiple topics without a consumer group.
 
+        It first stores this process's earlier sends to the topics. If that fails, it raises their error, except with
+        `until=None`.
+
         Args:
             topics: Topic handles or names. A topic passed by name has `bytes` keys and values.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
@@ -254,17 +258,25 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             OffsetOutOfRangeError: `start` is outside a partition's offsets.
             ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
         """
-        reader = self._reader(topics, start, until)
+        self._handle.check_open()
+        if isinstance(topics, str | bytes | Topic):
+            raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
+
+        handles = [self._own_topic(topic) for topic in topics]
+        self._store_sends(handles, until)
+        reader = self._reader(handles, start, until)
+        if until is None:
+            reader = Follower(reader, self._backend, [topic.name for topic in handles])
         return Batches[Any, Any](reader, self).records()
+
+    def _store_sends(self, topics: Sequence[str | Topic[Any, Any]], until: Until) -> None:
+        for topic in topics:
+            self._own_topic(topic)._store_sends(until=until)
 
     def _reader(
         self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until, wait: Wait | None = None
     ) -> Reader:
         """Open the reader for the arguments of `read`. asyncio passes its own `wait`, which does not sleep."""
-        self._handle.check_open()
-        if isinstance(topics, str | bytes | Topic):
-            raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
-
         sources = [
             self._own_topic(topic)._source(partition=None, key=None, start=start, until=until) for topic in topics
         ]
@@ -294,6 +306,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
         compacted topic contains the latest record of each key. The query sees the records that are visible at the time
         of the call. It skips a stream's tombstones, unless it names `_is_tombstone`, `_value` or `_value_bytes`.
+        It first stores this process's earlier sends to its topics, and raises their error if that fails.
 
         A query that ends in `EMIT CHANGES` or `EMIT FINAL` follows one topic indefinitely, and may join it with
         compacted topics. Its rows are changes: see `Row.key` and `Row.deleted`.
