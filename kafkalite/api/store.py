@@ -511,12 +511,12 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         *,
         priority: bool = False,
         max_delivery_count: int = 5,
-        acquire_timeout_ms: int = 30_000,
+        acquire_timeout_ms: int | None = None,
         dead_letter: str | Topic[Any, Any] | None = None,
     ) -> "kafkalite.ShareGroup[Any, Any]":
         """Return a member of a share group: a job queue over topics (KIP-932).
 
-        A new group starts at the first record. On Apache Kafka, the two limits must equal those that the cluster
+        A new group starts at the first record. On Apache Kafka, limits that are set must equal those that the cluster
         applies to the group.
 
         Args:
@@ -526,8 +526,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
                 available. Otherwise the topics take turns.
             max_delivery_count: The number of deliveries after which a record is archived, 1 to 32767
                 (`group.share.delivery.count.limit`).
-            acquire_timeout_ms: Milliseconds for which a record is locked for its member, 1 to 3600000
-                (`share.record.lock.duration.ms`).
+            acquire_timeout_ms: Milliseconds after which a record that a loop still holds is delivered again, 1 to
+                3600000 (`share.record.lock.duration.ms`). With `None`, a live member keeps its records however long
+                they take, unless that setting was made on the group. Apache Kafka always applies its own limit.
             dead_letter: An existing topic that receives a copy of each archived record (KIP-1191). With `None`,
                 entering the block creates `<group>.dead-letters` for them, or warns if it cannot. Apache Kafka keeps no
                 copies.
