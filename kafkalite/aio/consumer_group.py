@@ -5,9 +5,9 @@ offsets may then be committed. Calls that take a lock (joining, committing, reba
 ordered by the member's `CallQueue`. The event loop delivers the records of each run. Cancellation confirms nothing and
 skips no record.
 
-The blocking member's `_sends` keeps it from committing past a failed send of this process, until the program has
+The blocking member's `sends` keeps it from committing past a failed send of this process, until the program has
 received the error and continued. A canceled task or an exception may be a shutdown that this very error has caused,
-which does not count as continuing. So this module reports both to `_sends`.
+which does not count as continuing. So this module reports both to `sends`.
 """
 
 import asyncio
@@ -21,9 +21,11 @@ from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import consumer_group as sync
 from kafkalite.api.batches import RecordBatch
-from kafkalite.api.groups.batch_loops import PolledRecords
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
+from kafkalite.api.groups.fetcher import Ends
+from kafkalite.api.groups.loops import PolledRecords
+from kafkalite.api.groups.session import Call
 from kafkalite.backend.protocols import Subscription
 from kafkalite.errors import noted_on
 from kafkalite.model import Record, TopicPartition
@@ -40,7 +42,7 @@ T = TypeVar("T")
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], Awaitable[object] | object]
 """A function or a coroutine function. The loop calls it, and the rebalance continues when it has returned."""
 
-_GetEnds = Callable[[], sync.Ends]
+_GetEnds = Callable[[], Ends]
 """Returns the offsets at which an iteration stops. Called in a thread."""
 
 
@@ -53,7 +55,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     Delivery is at least once. Requesting more records confirms the previous ones, and confirmed offsets are committed
     automatically (`enable_auto_commit`). After a `break` or an exception, the in-flight record is delivered again.
-    With auto-commit, requesting records inside a transaction of the same store raises `TransactionStateError`.
+    With auto-commit, leaving the block normally also confirms the records of a list or batch that a loop has passed,
+    and requesting records inside a transaction of the same store raises `TransactionStateError`.
 
     No offset is committed before the earlier sends of this process's producers are stored, as in Kafka Streams. If such
     a send fails, and the program does not take the error from it, reading, committing and closing raise
@@ -92,7 +95,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         # A call that waits for a callback must not occupy a thread for commits, which that callback may need.
         pool = CALLBACKS if any(callbacks) else COMMITS
         self._call_queue = CallQueue(context, f"member of group {group_id!r}", pool)
-        self._sync._sends.is_call_canceled = self._call_queue.has_canceled_call
+        self._sync._session.sends.is_call_canceled = self._call_queue.has_canceled_call
         self._closer = Closer(group_id, self._call_queue.current_task)
         """Records which task closed the member.
 
@@ -104,7 +107,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         self.settings: Mapping[str, Any] = self._sync.settings
 
     def __repr__(self) -> str:
-        state = "" if self._sync._member else ", not entered"
+        state = "" if self._sync._session.member else ", not entered"
         return f"<aio.ConsumerGroup {self.group_id!r}{state}>"
 
     # Entering and leaving
@@ -114,7 +117,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._sync._sends.begin_exit(is_clean=error is None)
+        self._sync._begin_exit(error)
         with noted_on(error, f"leaving group {self.group_id!r}"):
             await self.close()
 
@@ -190,8 +193,8 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             An asynchronous iterator of records, ordered within each partition.
 
         Raises:
-            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
-                continues after that record, even in a new loop.
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The record is
+                not confirmed, so it comes again. To get past it, use `on_error="skip"`, `dead_letter` or `seek`.
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
         """
@@ -207,7 +210,10 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         max_records: int | None = None,
         max_wait: float = 0.0,
     ) -> AsyncIterator[RecordBatch[K, V]]:
-        """Read batches from this member's partitions. Requesting the next batch confirms all of the previous one.
+        """Read batches from this member's partitions. Requesting the next batch confirms the previous one.
+
+        If your loop over a batch or its columns is left early, only the records before its current one are confirmed,
+        and the rest comes again, as in `poll`. A new iterator confirms nothing of an earlier iterator's batch.
 
         With `max_records` and `max_wait`, this is the safe way to collect records for a bulk insert. Records that you
         collect in a list of your own are confirmed before you have written them.
@@ -228,10 +234,12 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             An asynchronous iterator of batches. Each has consecutive records of one partition.
 
         Raises:
-            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
-                continues after that record, even in a new loop.
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The record is
+                not confirmed, so it comes again. To get past it, use `on_error="skip"`, `dead_letter` or `seek`.
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
+            UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
+                starts again. For a peek such as `any(…)`, use `list(batch)`. To retry without a limit, use `records`.
         """
         self._context.check_open()
         sync._check_reading(until, None, timeout)
@@ -241,21 +249,21 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     def _look_up_ends(self, until: Literal["end"] | None, timeout: float | None) -> _GetEnds:
         """Start to look up where an iteration stops, because "end" refers to the time at which it is created.
 
-        On a connection, the lookup is queued, and the returned function waits for its result.
+        If the lookup may block, it is queued, and the returned function waits for its result.
         """
         self._closer.check_open()
-        if self._context.is_remote:
-            lookup = self._call_queue.begin(partial(self._sync._ends, until, timeout))
+        if self._context.is_remote or (until is not None and self._sync._session.has_own_sends()):
+            lookup = self._call_queue.begin(partial(self._sync._fetcher.ends, until, timeout))
             return lookup.result
 
-        ends = self._sync._ends(until)
+        ends = self._sync._fetcher.ends(until)
         return lambda: ends
 
     async def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
-        That confirms the whole list, even if an exception or `break` has ended your loop over it: the remaining records
-        are skipped, with a logged warning. Catch exceptions inside the loop, or use `records`.
+        If an exception or `break` has ended your loop over that list, only the records before its current one are
+        confirmed, and the rest comes again. Of several loops, the furthest decides. Without any, all are confirmed.
 
         If the task is canceled, no record is skipped: the next call returns any that were fetched.
 
@@ -267,10 +275,12 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
             Records from a single partition, in order. The list is empty after a timeout or `stop()`.
 
         Raises:
-            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The next request
-                continues after that record, even in a new loop.
+            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The record is
+                not confirmed, so it comes again. To get past it, use `on_error="skip"`, `dead_letter` or `seek`.
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
+            UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
+                starts again. For a peek such as `any(…)`, use `list(batch)`. To retry without a limit, use `records`.
         """
         check_timeout(timeout)
         self._closer.check_open()
@@ -282,7 +292,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
-        self._sync._check_delivery()
+        self._sync._fetcher.check_delivery()
         with self._closer:
             records = await self._call_queue.take(take, timeout, self._put_back, self._closer.check_open)
             # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
@@ -292,9 +302,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
     def _put_back(self) -> None:
         """Put back records that no task received, so that they are delivered next. Runs in a thread."""
-        # `_Call` holds the member's lock. Without `confirms`, the position is set before the in-flight records.
-        with sync._Call(self._sync):
-            self._sync._store_position(confirms=False)
+        # `Call` holds the member's lock. Without `confirms`, the position is set before the in-flight records.
+        with Call(self._sync._session):
+            self._sync._positions.store_position(confirms=False)
 
     # Callbacks
 
@@ -325,8 +335,9 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
         Args:
             offsets: The next offset to read, by partition. `None` commits all delivered records, including the
-                in-flight one. After `poll` or `batches`, that is the whole batch. Inside a loop over the batch, it is
-                only the records before the current one, until the loop is at the last record.
+                in-flight one. After `poll` or `batches`, that is the whole batch, unless your loop over it was left
+                early: then it is the records before that loop's current one. The same holds inside a loop, until it is
+                at the last record.
             metadata: Strings to store with `offsets`, by partition.
 
         Raises:
@@ -339,7 +350,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         """
         group = self._checked_sync()
         # If this task is canceled, it leaves its loop over the batch, maybe before the thread begins the commit.
-        limits = group._commit_limits(offsets)
+        limits = group._positions.commit_limits(offsets)
         await self._call_queue.call(in_this_context(partial(group._guarded_commit, offsets, metadata, limits)))
 
     committed = in_call_queue(sync.ConsumerGroup.committed)
@@ -397,7 +408,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
 
 
 class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
-    """A member's records. After an error, the next `anext` continues after the failed record.
+    """A member's records. The iterator remains usable after an error.
 
     The iterator passes itself to the blocking member as the requester, so that it does not confirm a record that
     another iterator has delivered.
@@ -416,7 +427,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
     async def __anext__(self) -> Record[K, V]:
         if self._delivered_count == self._max_records:
             # This request takes no record, but it still confirms the previous one.
-            self._group._sync._check_delivery()
+            self._group._sync._fetcher.check_delivery()
             with self._group._closer:
                 confirm = partial(self._group._checked_sync()._confirm, self)
                 await self._group._call_queue.call(confirm)
@@ -460,6 +471,4 @@ class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
 
     def _next_batch(self, seconds_left: float | None) -> RecordBatch[K, V] | None:
         """Return the next batch, or None at the end. Runs in a thread."""
-        return self._group._sync._next_batch(
-            requester=self, ends=self._get_ends(), limit=None, deadline=Deadline(seconds_left), timer=self._timer
-        )
+        return self._group._sync._next_batch(self, self._get_ends(), Deadline(seconds_left), self._timer)

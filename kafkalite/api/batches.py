@@ -11,12 +11,12 @@ A backend's `Reader` has one method, `take(decode, timeout)`. It passes the next
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, repeat, starmap
 from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
-from kafkalite.api.groups.batch_loops import BatchLoops
+from kafkalite.api.groups.loops import Loops, TrackedList, untracked
 from kafkalite.api.handle import Owner
 from kafkalite.backend.protocols import Fetched, Reader, Source
 from kafkalite.errors import DeserializationError
@@ -76,8 +76,8 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
         self.headers = columns.headers
         self.keys: Sequence[K | None] = keys
         self.values: Sequence[V] = values
-        self._loops: BatchLoops | None = None
-        """The unfinished loops over this batch, if `ConsumerGroup.batches` has returned it."""
+        self._loops: Loops | None = None
+        """The loops over this batch and its columns, if `ConsumerGroup.batches` has returned it."""
 
     def __len__(self) -> int:
         return len(self.values)
@@ -107,26 +107,28 @@ class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
         return _new_tuple(Record, fields)
 
     def __iter__(self) -> Iterator[Record[K, V]]:
-        timestamps = iter(self.timestamps_ms)
-        rows = zip(
-            repeat(self.topic),
-            repeat(self.partition),
-            self.offsets,
-            timestamps,
-            self.keys,
-            self.values,
-            self.headers,
-        )
-        # This is `Record(*row) for row in rows`, entirely in C. Unlike `map`, `starmap` reuses the tuple of arguments.
-        records = starmap(_new_tuple, zip(repeat(Record), rows))  # noqa: RUF058
         if self._loops is None:
-            return records
-        return self._loops.track(records, self, timestamps)
+            return self._records(self.offsets, self.timestamps_ms, self.keys, self.values, self.headers)
+
+        cursor = untracked(self.timestamps_ms)
+        records = self._records(
+            untracked(self.offsets), cursor, untracked(self.keys), untracked(self.values), untracked(self.headers)
+        )
+        return self._loops.track(records, cursor, self.timestamps_ms)
+
+    def _records(self, *columns: Iterable[Any]) -> Iterator[Record[K, V]]:
+        rows = zip(repeat(self.topic), repeat(self.partition), *columns)
+        # This is `Record(*row) for row in rows`, entirely in C. Unlike `map`, `starmap` reuses the tuple of arguments.
+        return starmap(_new_tuple, zip(repeat(Record), rows))  # noqa: RUF058
 
     def __reversed__(self) -> Iterator[Record[K, V]]:
         if self._loops is None:
             return super().__reversed__()
-        return self._loops.track_reversed(self)
+        return reversed(TrackedList.of(self[:], self._loops))
+
+    def __contains__(self, record: object) -> bool:
+        # The inherited method would count as a loop that was left early.
+        return record in self[:]
 
 
 def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
@@ -150,12 +152,22 @@ def decode_batch(fetched: Fetched) -> RecordBatch[Any, Any]:
 
 
 def unshare_columns(batch: RecordBatch[Any, Any]) -> None:
-    """Give a batch its own lists, which the program may change. A group commits and retries from the original ones."""
+    """Give a batch its own lists, which a handler may change. A pool commits and retries from the original ones."""
     batch.offsets = batch.offsets[:]
     batch.timestamps_ms = batch.timestamps_ms[:]
     batch.keys = batch.keys[:]
     batch.values = batch.values[:]
     batch.headers = batch.headers[:]
+
+
+def track_loops(batch: RecordBatch[Any, Any], loops: Loops) -> None:
+    """Like `unshare_columns`, and add the program's loops over the batch or its columns to `loops`."""
+    batch.offsets = TrackedList.of(batch.offsets, loops)
+    batch.timestamps_ms = TrackedList.of(batch.timestamps_ms, loops)
+    batch.keys = TrackedList.of(batch.keys, loops)
+    batch.values = TrackedList.of(batch.values, loops)
+    batch.headers = TrackedList.of(batch.headers, loops)
+    batch._loops = loops
 
 
 def decode_records(fetched: Fetched) -> Iterator[Record[Any, Any]]:

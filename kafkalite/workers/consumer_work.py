@@ -125,9 +125,9 @@ class ConsumerWork:
         self._controls_rebalances = not self._auto_commits or not handling.runs_in_member_thread
         """Whether `_on_release` runs before a partition moves. Otherwise the group may take idle ones at any time."""
         self._group = self._new_group()
-        self._member = self._group._checked_member
+        self._member = self._group._session.checked_member
         """Returns the group's `backend.Member`, which exists only inside `joined`."""
-        self.sends = self._group._sends
+        self.sends = self._group._session.sends
         """Tracks what the handler has sent with producers. That must be stored before an offset is committed."""
         self.has_dead_letter = job.settings["dead_letter"] is not None
 
@@ -297,7 +297,7 @@ class ConsumerWork:
     def _try_commit(self, offsets: Mapping[Any, int], metadata: Mapping[Any, str]) -> bool:
         """Store the handler's sends, and then commit offsets. Return whether they are committed."""
         # A commit whose outcome is unknown may have stored a later offset, which this one must not undo.
-        if self._group._offsets_in_doubt is not None or not self.sends.try_flush():
+        if self._group._positions.offsets_in_doubt is not None or not self.sends.try_flush():
             return False
 
         try:
@@ -374,6 +374,7 @@ class ConsumerWork:
         member = self._member()
         self._link.identify(member.member_id)
         self._link.report_handled()
+        self._group._session.store_own_sends()
 
         # This is None unless the worker has something to try again: a retry, an incomplete batch, or a commit.
         seconds = self._order.seconds_to_wait()
@@ -660,7 +661,7 @@ class ConsumerWork:
     def _resolve_commit(self, partition: Hashable, position: int) -> bool:
         """Return whether a commit of this position is stored, once the store can tell. A stop ends the wait."""
         # If this raises, the group stays in doubt, and commits nothing as it leaves.
-        self._group._offsets_in_doubt = {partition: position}
+        self._group._positions.offsets_in_doubt = {partition: position}
         while True:
             try:
                 self._store._handle.writer.resolve_in_doubt(RESOLVE_SECONDS)
@@ -671,7 +672,7 @@ class ConsumerWork:
                 self._link.log(logging.WARNING, f"waiting for the outcome of a transaction: {error}")
                 clock.sleep(OUTAGE_SECONDS)
             else:
-                self._group._offsets_in_doubt = None
+                self._group._positions.offsets_in_doubt = None
                 return committed == position
 
     def _handle_conflict(self, attempt: Attempt, error: errors.KafkaliteError) -> None:
@@ -834,7 +835,7 @@ class ConsumerWork:
         if not self._order.is_current(taken):
             raise errors.FencedMemberError("the worker has lost the partition")
         next_offset = self._order.position_after(taken, 1)
-        self._group._send_dead_letter(taken.partition, taken.fetched, message, attempts, next_offset)
+        self._group._fetcher.send_dead_letter(taken.partition, taken.fetched, message, attempts, next_offset)
 
     # Giving records back to the order
 

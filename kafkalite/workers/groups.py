@@ -86,7 +86,7 @@ class PooledConsumerGroup:
     def __init__(
         self, group: ConsumerGroup[Any, Any], handling: Handling, retries: int | None, on_error: Any, dead_letter: Any
     ) -> None:
-        _refuse_entered(group, is_entered=group._member is not None)
+        _refuse_entered(group, is_entered=group._session.member is not None)
         group._store._handle.check_writable()
 
         self._group = group
@@ -98,9 +98,9 @@ class PooledConsumerGroup:
             connect=self.backend.opener(),
             make_work=ConsumerWork,
             group_id=group.group_id,
-            subscription=group._subscription,
+            subscription=group._session.subscription,
             settings=_error_settings(group, on_error, dead_letter) | {"pool_id": new_pool_id()},
-            callbacks=(group._on_assigned, group._on_revoked, group._on_lost),
+            callbacks=(group._session.on_assigned, group._session.on_revoked, group._session.on_lost),
             max_attempts=_attempts(DEFAULT_RETRIES if retries is None else retries),
             handling=handling,
         )
@@ -108,11 +108,12 @@ class PooledConsumerGroup:
     def prepare(self, workers: int, until: object, must_stop: Callable[[], bool]) -> bool:
         """Wait for the topics, and find the ends. Return False if the pool is stopped first."""
         topics = self.backend.topics
-        subscription = self._group._subscription
+        subscription = self._group._session.subscription
         dead_letter = self.job.settings["dead_letter"]
         if dead_letter is not None:
             topics.get(dead_letter)  # No producer will create this topic, so its absence is an error at once.
 
+        self._group._session.store_own_sends()
         _warn_of_new_store(self.backend, subscription.names(topics.names))
         awaited_names = subscription.serdes if until is None else ()
         if not wait_for_topics(awaited_names, topics.get, must_stop):
@@ -466,7 +467,7 @@ def _warn_of_new_store(backend: Backend, topic_names: Iterable[str]) -> None:
 def _warn_of_idle_workers(group: "ConsumerGroup[Any, Any]", workers: int) -> None:
     """Warn when there are more workers than partitions: a partition has one worker."""
     topics = group._backend.topics
-    partitions = sum(topics.get(name).partition_count for name in group._subscription.names(topics.names))
+    partitions = sum(topics.get(name).partition_count for name in group._session.subscription.names(topics.names))
     if workers > partitions > 0:
         noun = "partition" if partitions == 1 else "partitions"
         warn_caller(

@@ -9,5 +9,5 @@ from kafkalite.local.groups.member import Membership
 
 def membership(group: ConsumerGroup[Any, Any]) -> Membership:
     """Return the current membership of a group that has been entered, on a local store."""
-    assert isinstance(group._member, LocalMember)
-    return group._member.membership
+    assert isinstance(group._session.member, LocalMember)
+    return group._session.member.membership

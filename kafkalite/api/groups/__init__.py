@@ -3,8 +3,11 @@
 Modules:
 
     subscription  validates the arguments of a consumer group
+    session       its membership, its callbacks and its lock
+    positions     confirming, committing, seeking and rewinding
+    fetcher       waiting for records, and decoding them
+    transactions  the offsets that a transaction commits
     in_flight     the records that its member is delivering
-    batch_loops   the program's loops over a batch
     batch_timer   when a partition's batch is due
 
     acquisitions  the records that a share group's member has acquired

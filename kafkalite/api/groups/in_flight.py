@@ -11,12 +11,15 @@ Once a transaction has begun, the loop may be inside it. So the rest of the run 
 that checks each request first (`api.enclosing`).
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import chain, filterfalse, repeat
 from operator import length_hint
 from typing import Any, Final, Self
 
 from kafkalite.api.batches import RecordBatch
+from kafkalite.api.groups.loops import Loops
+from kafkalite.api.groups.progress import Progress
 from kafkalite.backend.protocols import Fetched
 from kafkalite.model import Record
 
@@ -50,7 +53,7 @@ class InFlight:
         self.fetched = fetched
         self.offsets: Sequence[int] = batch.offsets
         self._start = self.offsets[0]
-        """The position never falls below this offset, which `commit` advances."""
+        """The position never falls below this offset, which a commit advances."""
         self._timestamps = iter(batch.timestamps_ms)
 
         unchecked_offsets = list(batch.offsets)
@@ -82,9 +85,17 @@ class InFlight:
             return last_offset + 1
         return max(self._start, last_offset)
 
-    def commit(self) -> None:
-        """Mark all delivered records as processed."""
-        self._start = self.position(confirms=True)
+    def end_offset(self) -> int:
+        """Return the offset after the last delivered record."""
+        return self.position(confirms=True)
+
+    def record_commit(self, offset: int) -> None:
+        """Record that this offset is stored."""
+        self._start = offset
+
+    def record_transaction(self) -> None:
+        """Record that a transaction has stored the offset after all delivered records."""
+        self._start = self.end_offset()
 
     def interrupt(self) -> None:
         """End the run before its next record. Another thread, such as the heartbeat's, may call this at any time."""
@@ -118,32 +129,53 @@ class _CheckedOffsets:
 
 
 class InFlightBatch:
-    """Records that are delivered together, and confirmed together by the next request."""
+    """A list or batch, whose records are delivered together. It translates between `Progress` and offsets."""
 
-    __slots__ = ("_start", "commit_count", "fetched", "offsets", "partition")
+    __slots__ = ("fetched", "loops", "offsets", "partition", "progress")
 
     def __init__(self, partition: Hashable, fetched: Fetched) -> None:
         self.partition = partition
         self.fetched = fetched
         self.offsets = fetched.columns.offsets
-        self._start = self.offsets[0]
-        self.commit_count = 0
-        """How often the batch was committed outside a loop over it."""
+        self.progress = Progress(len(self.offsets))
+        self.loops = Loops()
+
+    def origin(self) -> str:
+        """Return the topic and the partition, for an error."""
+        return f"topic {self.fetched.source.topic.name!r}, partition {self.fetched.partition}"
 
     def position(self, *, confirms: bool) -> int:
-        """Return the offset after the batch, or without `confirms` that of its first uncommitted record."""
-        if confirms:
-            return self.offsets[-1] + 1
-        return self._start
+        """Return the offset after what a request confirms, or without `confirms` after what is stored."""
+        if not confirms:
+            return self._offset_after(self.progress.stored_count)
+        rest = self.progress.rest_at_request(self.loops.furthest())
+        return self._offset_after(self.progress.confirmed_count(rest))
 
-    def commit(self) -> None:
-        """Mark the batch as processed."""
-        self._start = self.position(confirms=True)
-        self.commit_count += 1
+    def position_at_exit(self) -> int:
+        """Return the offset after what a normal exit from the group's block confirms."""
+        rest = self.progress.rest_at_exit(self.loops.furthest())
+        return self._offset_after(self.progress.confirmed_count(rest))
 
-    def commit_up_to(self, offset: int) -> None:
-        """Mark the records before this offset as processed."""
-        self._start = offset
+    def offset_to_commit(self) -> int:
+        """Return the offset after what a commit covers."""
+        return self._offset_after(self.progress.count_to_commit(self.loops.furthest(), self.loops.running()))
+
+    def end_offset(self) -> int:
+        """Return the offset after the last record."""
+        return self.offsets[-1] + 1
+
+    def _offset_after(self, count: int) -> int:
+        if count < len(self.offsets):
+            return self.offsets[count]
+        return self.offsets[-1] + 1
+
+    def record_commit(self, offset: int) -> None:
+        """Record that this offset is stored."""
+        self.progress.record_commit(bisect_left(self.offsets, offset))
+
+    def record_transaction(self) -> None:
+        """Record that a transaction has stored the offset after all records."""
+        self.progress.record_transaction()
 
     def interrupt(self) -> None:
         """Do nothing: the records were all delivered together."""

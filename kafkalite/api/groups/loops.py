@@ -33,23 +33,26 @@ class _Loop:
     __slots__ = ("_chain_input", "_cursor", "_is_reversed", "_items")
 
     def __init__(
-        self, chain_input: _ChainInput, cursor: Iterator[Any], items: "TrackedList[Any]", is_reversed: bool
+        self, chain_input: _ChainInput, cursor: Iterator[Any], items: Sequence[Any], is_reversed: bool
     ) -> None:
-        self._chain_input = weakref.ref(chain_input)
+        self._chain_input: weakref.ref[_ChainInput] | None = weakref.ref(chain_input)
         self._cursor = cursor
         self._items = items
         self._is_reversed = is_reversed
 
     def is_running(self) -> bool:
-        return self._chain_input() is not None
+        return self._chain_input is not None and self._chain_input() is not None
+
+    def abandon(self) -> None:
+        self._chain_input = None
 
     def ahead_count(self) -> int:
         return length_hint(self._cursor)
 
     def reach(self) -> Reach:
         """Return the records that this loop has not passed."""
-        delivered = self._items._delivered
-        indexes = _delivered_indexes(self._items.copy(), delivered)
+        delivered = self._items._delivered if isinstance(self._items, TrackedList) else self._items
+        indexes = _delivered_indexes(self._items[:], delivered)
         if not indexes:
             # The loop may be at any record, so none counts as passed.
             return Reach(0, range(1, len(delivered)))
@@ -62,7 +65,7 @@ class _Loop:
         return Reach(indexes[returned_count - 1], indexes[returned_count:])
 
 
-def _delivered_indexes(items: list[Any], delivered: Sequence[Any]) -> Sequence[int]:
+def _delivered_indexes(items: Sequence[Any], delivered: Sequence[Any]) -> Sequence[int]:
     """Return where each item was in the list that the group has delivered. The result is empty if that is unknown."""
     if len(items) == len(delivered) and all(map(is_, items, delivered)):
         return range(len(items))
@@ -90,7 +93,7 @@ class Loops:
         return Loops, ()
 
     def track(
-        self, iterator: Iterator[T], cursor: Iterator[Any], items: "TrackedList[Any]", *, is_reversed: bool = False
+        self, iterator: Iterator[T], cursor: Iterator[Any], items: Sequence[Any], *, is_reversed: bool = False
     ) -> Iterator[T]:
         """Return `iterator` as a loop. `cursor` is an iterator over `items` that advances with it."""
         loops = self._successor or self
@@ -123,6 +126,11 @@ class Loops:
     def running(self) -> list[Reach]:
         """Return the reach of each running loop, as a commit sees it: one at its last item has reached the end."""
         return [loop.reach() if loop.ahead_count() else END for loop in self._loops if loop.is_running()]
+
+    def abandon(self) -> None:
+        """Count the running loops as left early, even if the program keeps their iterators."""
+        for loop in self._loops:
+            loop.abandon()
 
     def move_to(self, successor: "Loops") -> None:
         """Let another object have the running loops, and all that begin later."""

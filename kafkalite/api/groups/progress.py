@@ -63,6 +63,8 @@ class Progress:
 
     def confirmed_count(self, rest: Reach) -> int:
         """Return how many records precede all unconfirmed ones. An offset can confirm only those."""
+        if rest is END:
+            return self.delivered_count
         first_unconfirmed = min(rest.unpassed(), default=self.delivered_count)
         # A second loop must not take back what a commit in the first one has stored.
         return max(first_unconfirmed, self.stored_count)
@@ -74,6 +76,10 @@ class Progress:
             return min(counts)
         return self.confirmed_count(self.rest_at_request(furthest))
 
+    def is_whole(self, furthest: Reach | None) -> bool:
+        """Return whether a transaction may cover all records: no loop has begun, or one has reached the last record."""
+        return not self.rest_at_request(furthest).ahead
+
     def record_commit(self, count: int) -> None:
         """Record that the first `count` records are stored."""
         self.stored_count = max(self.stored_count, count)
@@ -82,6 +88,10 @@ class Progress:
         """Record that a transaction has stored all records."""
         self.stored_count = self.delivered_count
         self.is_transacted = True
+
+    def record_seek(self) -> None:
+        """Record that the program has moved a position, which a further transaction may commit."""
+        self.is_transacted = False
 
 
 class Repeats:

@@ -117,7 +117,7 @@ def forget(store: kafkalite.Store, crash: Crash) -> None:
     known._members.clear()
     for group in [instance for instance in gc.get_objects() if issubclass(type(instance), kafkalite.ConsumerGroup)]:
         if engine_of(group._store) is engine_of(store):
-            group._member = None
+            group._session.member = None
     if crash.struck:
         crash.take_back()
 

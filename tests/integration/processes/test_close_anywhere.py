@@ -10,10 +10,10 @@ from tests.integration.processes.close_anywhere_kit import Program, close_at, co
 @pytest.mark.parametrize(
     ("program", "function"),
     [
-        (iterate, "ConsumerGroup._store_position"),
+        (iterate, "Positions._end_delivery"),
         (iterate, "MemberFiles.create"),
         (iterate, "ProcessLock.holding"),
-        (copy, "ConsumerGroup._take"),
+        (copy, "Fetcher._take"),
         (share, "Acquisitions.take"),
         (produce, "Producer._move_to_queue"),
     ],

@@ -155,7 +155,9 @@ async def test_cancelling_the_block_aborts_and_rewinds_the_group(path: Path) -> 
                     await asyncio.sleep(3600)
 
             task = asyncio.create_task(work())
-            await soon(lambda: group._sync._in_flight is not None and bool(group._sync._in_flight.offsets))
+            await soon(
+                lambda: group._sync._session.in_flight is not None and bool(group._sync._session.in_flight.offsets)
+            )
             await turns(20)
             task.cancel()
             with pytest.raises(asyncio.CancelledError):

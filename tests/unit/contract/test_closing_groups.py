@@ -38,7 +38,7 @@ def other_thread() -> Iterator[ThreadPoolExecutor]:
 def is_requesting(group: Any) -> bool:
     """Return whether a thread or a task is inside a request for the group's records."""
     if isinstance(group, ConsumerGroup):
-        return group._requester is not None
+        return group._fetcher.requester is not None
     if isinstance(group, ShareGroup):
         return group._busy.locked()
     return bool(group.wrapped._call_queue.task_guard.is_in_use)

@@ -321,7 +321,7 @@ class TestInTheBackground:
         with stage.member() as group:
             list(group.records(until="end"))
             with monkeypatch.context() as patch:  # as if another thread sent right after the flush
-                patch.setattr(group._sends, "flush", lambda: stage.producer.send(stage.output, -1))
+                patch.setattr(group._session.sends, "flush", lambda: stage.producer.send(stage.output, -1))
                 group.seek(FIRST_PARTITION, 0)
             stage.forward(iter(group), 4)
             manual_clock.advance(2)

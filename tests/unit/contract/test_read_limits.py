@@ -92,7 +92,7 @@ def test_a_local_backlog_is_complete_by_the_size_of_the_last_records(store: Stor
     fill(store, 1, [bytes(MB)] * 20)
 
     with worker_group(store) as group:
-        member = group._checked_member()
+        member = group._session.checked_member()
         partition = next_ready(member)
         member.take_batch(partition, 500, None)
         member.confirm_up_to(partition, 8, is_consumed=True)
@@ -109,7 +109,7 @@ def test_paused_partitions_keep_little_and_starve_no_other(
     offsets = defaultdict(list)
 
     with worker_group(store) as group:
-        member = group._checked_member()
+        member = group._session.checked_member()
         with keeps_at_most(52 * MB):
             for _ in range(partitions):
                 partition = next_ready(member)
@@ -134,7 +134,7 @@ def test_a_resumed_partition_is_fetched_at_once_after_its_buffered_records(store
     fill(store, 1, values[:600])
 
     with worker_group(store) as group:
-        member: Any = group._checked_member()
+        member: Any = group._session.checked_member()
         member.paused.add(next_ready(member))
         library = member._consumer = Mock(wraps=member._consumer)
         while not library.pause.called:
@@ -155,7 +155,7 @@ def test_records_after_the_ends_starve_no_other_partition(store: Store) -> None:
     fill(store, 3, [bytes(MB)] * 40)
 
     with worker_group(store) as group, keeps_at_most(40 * MB):
-        member = group._checked_member()
+        member = group._session.checked_member()
         ends = member.end_offsets() | {("t", 0): 0, ("t", 1): 0}
         for offset in range(40):
             fetched = member.take(next_ready(member, ends), 1, ends)
@@ -178,7 +178,7 @@ def test_no_record_is_skipped_or_repeated_with_little_memory(
     offsets: dict[Any, list[int]] = defaultdict(list)
 
     with worker_group(store) as group:
-        member = group._checked_member()
+        member = group._session.checked_member()
         while sum(map(len, offsets.values())) < 400:
             partition = next_ready(member)
             fetched = rng.choice([member.take, member.take_batch])(partition, rng.choice([1, 5, 40]), None)

@@ -163,7 +163,7 @@ def test_partition_beside_a_backlog_is_stalled_once_it_has_had_its_turn(
     with join(store, "consumer") as group:
         group.poll(timeout=0)
         group.pause([TopicPartition("orders", 0)])
-        member = group._checked_member()
+        member = group._session.checked_member()
         (partition,) = member.paused
         member.commit({partition: 0}, {partition: note}, is_explicit=True)
         for number in range(2):
@@ -248,7 +248,7 @@ def test_commit_of_the_same_offset_is_no_progress(store: Store, manual_clock: Ma
     store.topic("orders").append_many([b"a", b"b", b"c"])
     with join(store, "consumer") as group:
         process_one(group)
-        member = group._checked_member()
+        member = group._session.checked_member()
         (partition,) = member.owned
         for attempt in (1, 2):
             manual_clock.advance(35)

@@ -36,7 +36,7 @@ def test_exactly_the_first_record_of_each_key_in_the_lookahead_runs(store: kafka
     running: list[AttemptRecords] = []
 
     with store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
+        order = KeyOrder(group._session.checked_member, lambda _: LOOKAHEAD, group._session.sends)
         while unfinished:
             order.resume_due(is_rebalanced=False)
             running += take_all(order)
@@ -65,7 +65,7 @@ def test_a_partition_that_uses_up_the_memory_stops_no_other(
     jobs.append(bytes(20_000), partition=0)
 
     with store.consumer_group("g", jobs, enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
+        order = KeyOrder(group._session.checked_member, lambda _: LOOKAHEAD, group._session.sends)
         (large,) = take_all(order)
         jobs.append(b"v", partition=0)
         jobs.append_many([b"v"] * 3, partition=1)
@@ -83,7 +83,7 @@ def test_different_keys_share_the_flush_before_their_next_records(store: kafkali
     stored_at_start = {}
 
     with store.producer() as producer, store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
+        order = KeyOrder(group._session.checked_member, lambda _: LOOKAHEAD, group._session.sends)
         while taken := order.take(None):
             stored_at_start[taken.offset] = len(list(out.read()))
             producer.send(out, b"v")
@@ -96,7 +96,7 @@ def test_a_committed_seek_to_the_position_drops_the_lookahead(store: kafkalite.S
     store.topic("jobs").append_many([b"v"] * 2)
 
     with store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
-        order = KeyOrder(group._checked_member, lambda _: LOOKAHEAD, group._sends)
+        order = KeyOrder(group._session.checked_member, lambda _: LOOKAHEAD, group._session.sends)
         first, second = take_all(order)
         order.finish(second, 1)
         with order.showing_positions():

@@ -38,7 +38,7 @@ def when_it_waits(group: Group, call: Callable[[], object]) -> Iterator[None]:
     """Another thread makes a call once the group waits for records, which it does within the block."""
 
     def wait_and_call() -> None:
-        until(lambda: group._member is not None and membership(group).is_waiting, "the group waits")
+        until(lambda: group._session.member is not None and membership(group).is_waiting, "the group waits")
         call()
 
     thread = threading.Thread(target=wait_and_call)

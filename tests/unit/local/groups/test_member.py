@@ -714,7 +714,7 @@ def test_partition_returned_by_another_members_step_keeps_its_position(store: St
     elsewhere = store.topic("elsewhere")
     with store.consumer_group("g", topic, auto_commit_interval_ms=3_600_000) as group:
         seen = group.poll(max_records=2)
-        give_up = group._member._release
+        give_up = group._session.member._release
         with store.consumer_group("g", topic):
             pass
 
@@ -723,7 +723,7 @@ def test_partition_returned_by_another_members_step_keeps_its_position(store: St
             with store.consumer_group("g", elsewhere):
                 pass
 
-        with patch.object(group._member, "_release", give_up_slowly):
+        with patch.object(group._session.member, "_release", give_up_slowly):
             while records := group.poll(timeout=0):
                 seen += records
     assert len(seen) == 10

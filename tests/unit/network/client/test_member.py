@@ -38,7 +38,7 @@ def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(clus
     """Otherwise `until="end"` would end, and leave the partition unread."""
     with cluster.consumer_group("g", cluster.topic("t")) as group:
         assert list(group.records(until="end")) == []
-        member = group._member
+        member = group._session.member
         assert member._is_rest_assigned([("t", 0)])
         member._release(lambda _: None, [("t", 0)])  # as before the library reports the cluster's assignment
         assert not member._is_rest_assigned([("t", 0)])

@@ -186,7 +186,7 @@ def test_a_member_delivers_and_commits_nothing_until_it_has_rewound(
     opened = request.getfixturevalue("client") if is_remote else store
     with member(opened) as group:
         assert [record.value for record in group.poll(max_records=2, timeout=TIMEOUT)] == [10, 20]
-        with patch.object(type(group._member), "rewind", Mock(side_effect=KafkaTimeoutError("no response"))):
+        with patch.object(type(group._session.member), "rewind", Mock(side_effect=KafkaTimeoutError("no response"))):
             with pytest.raises(ZeroDivisionError), opened.transaction(group):
                 raise ZeroDivisionError
             with opened.transaction(group):
