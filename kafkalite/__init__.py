@@ -59,6 +59,7 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     QueryError,
     StoreFullError,
+    TransactionStateError,
 )
 from kafkalite.runtime import extras as _extras
 from kafkalite.runtime import habits as _habits
@@ -153,6 +154,7 @@ __all__ = [
     "Topic",
     "TopicPartition",
     "Transaction",
+    "TransactionStateError",
     "__version__",
     "check",
     "connect",

@@ -147,7 +147,8 @@ class GroupPartition(NamedTuple):
     Attributes:
         topic: The topic name.
         partition: The partition number, starting at 0.
-        owner: The id of the assigned member. `None` if there is none, and always in a share group.
+        owner: The id of the assigned member. `None` if there is none. In a share group, it is set only if a member has
+            held one of the partition's records for a minute.
         committed: The next offset to read, or `None` if none was committed. In a share group, the start offset: all
             earlier records are finished.
         end: The high watermark.
@@ -214,6 +215,8 @@ class GroupInfo(NamedTuple):
     @property
     def is_stalled(self) -> bool:
         """Whether a record has waited for a minute, in which the group has made no progress in its partition.
+
+        A share group is also stalled if one member has held a job for a minute, even while others make progress.
 
         The wait for `max_wait`, or for the backlog of another partition, does not count. A group without members is not
         stalled, and neither is one on Apache Kafka, which does not report the times of commits.

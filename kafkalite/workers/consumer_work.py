@@ -61,7 +61,6 @@ from kafkalite.workers.suspects import MAX_CRASHES
 from kafkalite.workers.transactions import Transactions
 from kafkalite.workers.work import POLL_SECONDS, RunningAttempts, log_retry, retry_or_discard
 
-NO_POLL_LIMIT_MS: Final = 2**31 - 1
 MAX_CONFLICTS: Final = 10
 """After this many conflicts in a row, a batch is halved. Halving it sooner made contended pipelines far slower."""
 MAX_ERROR_RERUNS: Final = 3
@@ -157,7 +156,7 @@ class ConsumerWork:
         job = self._job
         assert isinstance(job.subscription, Subscription)
         # A slow handler must not cost the worker its membership. The supervisor enforces the time limits instead.
-        settings = job.settings | {"max_poll_interval_ms": NO_POLL_LIMIT_MS, "enable_auto_commit": self._auto_commits}
+        settings = job.settings | {"max_poll_interval_ms": -1, "enable_auto_commit": self._auto_commits}
 
         callbacks = job.callbacks
         if self._controls_rebalances:

@@ -20,7 +20,6 @@ from kafkalite.api.groups.failed_jobs import dead_letter_topic
 from kafkalite.api.groups.subscription import check_topics, error_settings
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.share_group import ShareGroup
-from kafkalite.api.writing import write_order
 from kafkalite.backend.calls import within
 from kafkalite.backend.catch_up import GroupLaps
 from kafkalite.backend.protocols import (
@@ -121,7 +120,6 @@ class PooledConsumerGroup:
 
         check_topics(self.backend, subscription, dead_letter)
         _warn_of_idle_workers(self._group, workers)
-        write_order.try_store_sends(self.backend, subscription.names(topics.names), None)
         if until == "end":
             self.laps = _laps(self.backend, self.job.group_id, subscription.names(topics.names))
         return True

@@ -201,10 +201,11 @@ class LocalMember:
             # An open transaction holds this member's offsets, and must not commit them now.
             self.has_forfeited = True
         rarely.warning(
-            "group %r has removed this member, which is rejoining; its unconfirmed records are redelivered. If one "
-            "record takes longer than max_poll_interval_ms=%d, raise that setting",
+            "group %r has removed this member, which is rejoining; its unconfirmed records are redelivered. Its "
+            "process was frozen for session_timeout_ms=%d, or a record took longer than max_poll_interval_ms, if that "
+            "is set: raise the setting",
             self.group_id,
-            self._config.settings["max_poll_interval_ms"],
+            self._config.settings["session_timeout_ms"],
         )
 
         heartbeat_service(self._engine).remove(self.membership)

@@ -14,7 +14,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store
-from kafkalite.api.groups.batch_loops import PolledRecords
+from kafkalite.api.groups.loops import PolledRecords
 from kafkalite.errors import ClosedError, DeliveryError, InterruptedCallError
 from kafkalite.system import disk, wakeup
 from tests.kit import procs

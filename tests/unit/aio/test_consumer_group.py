@@ -114,7 +114,7 @@ async def test_poll_and_batches_confirm_the_previous_records(path: Path) -> None
             assert [record.value for record in await group.poll(timeout=60, max_records=2)] == [2, 3]
         async with store.consumer_group("g", [topic]) as group:
             batches = [list(batch.values) async for batch in group.batches(until="end")]
-            assert batches == [[2, 3, 4, 5]]
+            assert batches == [[4, 5]]
         async with store.consumer_group("g", "t") as group:
             assert await group.poll(timeout=0.001) == []
             assert await group.committed() == {ZERO: 6}
@@ -209,7 +209,7 @@ async def test_records_fetched_for_a_canceled_task_are_redelivered(path: Path) -
             async with store.consumer_group(kind, [topic]) as group:
                 records = aiter(group)
                 batches = group.batches()
-                name = {"records": "_next_run", "poll": "_take_batch", "batches": "_next_batch"}[kind]
+                name = {"records": "_next_run", "poll": "poll", "batches": "_next_batch"}[kind]
                 with _slow(group, name) as (has_taken, go_on):
                     task = asyncio.create_task(_take(kind, group, records, batches))
                     await soon(has_taken.is_set)

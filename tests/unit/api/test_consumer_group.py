@@ -116,7 +116,8 @@ def test_the_next_poll_confirms_the_one_before(store: Store, topic: Topic[Any, A
         assert offsets(group.poll(timeout=0, max_records=2)) == [0, 1]
         assert group.position() == {FIRST: 0}
         assert offsets(group.poll(timeout=0, max_records=3)) == [2, 3, 4]
-    assert next_offset(store) == 2
+        assert group.position() == {FIRST: 2}
+    assert next_offset(store) == 5
 
 
 def test_an_empty_poll_confirms_as_well(store: Store, topic: Topic[Any, Any]) -> None:
@@ -693,7 +694,7 @@ def test_a_store_is_not_closed_under_a_member_that_joins(
         assert waits.wait(20)
         assert members.engine.is_open
 
-    monkeypatch.setattr(group, "stop", waits.set)
+    monkeypatch.setattr(group._session, "stop", waits.set)
     monkeypatch.setattr(HeartbeatService, "remove_dead_members", close_and_read)
     group.join()
     closer.join()

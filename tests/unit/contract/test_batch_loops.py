@@ -1,23 +1,21 @@
-"""A commit never covers the records of a batch that the program's loop has not reached."""
+"""No request, commit or transaction covers the records of a batch that the program's loop has not reached."""
 
 import asyncio
 import copy
 import gc
-import logging
 import pickle
-import re
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import groupby, islice
 from typing import Any
 
 import pytest
 
-from kafkalite import ConsumerGroup, Store, aio
-from kafkalite.api.groups import batch_loops
-from kafkalite.errors import TransactionStateError
+from kafkalite import JSON, ConsumerGroup, Store, aio
+from kafkalite.errors import DeserializationError, TransactionStateError, UsageError
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
 Group = ConsumerGroup[Any, int]
@@ -29,6 +27,7 @@ LOOPS: dict[str, Callable[[Any], Iterable[Any]]] = {
     "generator": lambda batch: (record.value for record in batch),
     "groupby": lambda batch: groupby(batch, lambda record: record.value // 2),
     "reversed": reversed,
+    "columns": lambda batch: zip(batch.keys, batch.values, strict=False) if hasattr(batch, "keys") else batch,
 }
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
@@ -354,153 +353,138 @@ def test_an_iterator_of_a_failed_transaction_does_not_block_the_retry(store: Sto
     assert committed(group) == COUNT
 
 
-# Abandoned loops
+# Loops that are left early
+
+ALL = list(range(COUNT))
+COLUMNS = ["offsets", "timestamps_ms", "keys", "values", "headers"]
 
 
-@pytest.fixture
-def warned_counts(caplog: pytest.LogCaptureFixture) -> Callable[[], list[int]]:
-    """A function that returns the number of unreached records in each warning so far."""
-    return lambda: [int(count) for count in re.findall(r"never reached (\d+)", caplog.text)]
-
-
-def fail_at_the_second_record(batch: Iterable[Any]) -> None:
+def leave_at(index: int, items: Iterable[Any]) -> None:
+    """Loop until an exception at this item, which is caught outside the loop."""
     with suppress(OSError):
-        for record in batch:
-            if record.value == 1:
+        for current, _ in enumerate(items):
+            if current == index:
                 raise OSError
 
 
+def unread(group: Group) -> list[int]:
+    return [record.value for record in group.records(until="end")]
+
+
+@pytest.fixture(params=["poll", "batches"])
+def request_more(request: pytest.FixtureRequest, group: Group) -> Callable[[], Any]:
+    if request.param == "poll":
+        return partial(group.poll, None)
+    return partial(next, group.batches(max_records=COUNT))
+
+
 @everywhere
-def test_a_poll_warns_of_an_abandoned_loop(group: Group, warned_counts: Any) -> None:
-    fail_at_the_second_record(group.poll(None))
+@pytest.mark.parametrize("index", [0, 2, COUNT - 1])
+def test_the_next_request_returns_what_a_loop_has_not_passed(request_more: Any, index: int) -> None:
+    leave_at(index, request_more())
 
-    records = group.poll(0)
-
-    assert records == []
-    assert warned_counts() == [3]
+    assert [record.value for record in request_more()] == ALL[index:]
 
 
 @only("file", *SERVERS)
-def test_the_next_batch_warns_of_an_abandoned_loop(group: Group, warned_counts: Any) -> None:
-    for batch in group.batches(until="end"):
-        fail_at_the_second_record(batch)
+@pytest.mark.parametrize("names", [*([name] for name in COLUMNS), ["keys", "values"]], ids="+".join)
+def test_a_loop_over_columns_confirms_what_it_has_passed(group: Group, names: list[str]) -> None:
+    batches = group.batches(max_records=COUNT)
+    batch = next(batches)
 
-    assert warned_counts() == [3]
+    leave_at(2, zip(*(getattr(batch, name) for name in names), strict=False))
+
+    assert next(batches).values == [2, 3, 4]
 
 
-@only("file", *SERVERS)
-def test_a_commit_warns_of_an_abandoned_loop(group: Group, batch: Any, warned_counts: Any) -> None:
-    fail_at_the_second_record(batch)
+@only("file")
+def test_a_zip_of_columns_may_stay_in_a_variable(store: Store, group: Group) -> None:
+    batch = next(group.batches())
+
+    with store.transaction(group):
+        rows = zip(batch.keys, batch.values, strict=False)
+        list(rows)
+
+    assert committed(group) == COUNT
+
+
+@only("file")
+def test_a_loop_over_a_changed_column_passes_nothing(group: Group) -> None:
+    batch: Any = next(group.batches())
+    batch.values.reverse()
+    leave_at(3, batch.values)
+
+    group.commit()
+
+    assert committed(group) == 0
+
+
+@only("file")
+def test_a_loop_over_a_reordered_list_passes_no_record_that_is_ahead(group: Group) -> None:
+    records = group.poll(None)
+    records[:] = [records[index] for index in (0, 4, 3, 1, 2)]
+
+    leave_at(3, records)
+
+    assert [record.value for record in group.poll(None)] == [1, 2, 3, 4]
+
+
+@everywhere
+@pytest.mark.parametrize("index", [2, COUNT - 1])
+def test_a_commit_after_a_loop_covers_what_it_has_passed(group: Group, batch: Any, index: int) -> None:
+    leave_at(index, batch)
+
+    group.commit()
+
+    assert committed(group) == index
+
+
+@only("file")
+def test_the_furthest_loop_decides(group: Group, batch: Any) -> None:
+    for index in (0, 3, 2, 1):
+        leave_at(index, batch)
+
+    group.commit()
+
+    assert committed(group) == 3
+
+
+@only("file")
+def test_peeks_around_and_inside_a_complete_loop_change_nothing(group: Group, batch: Any) -> None:
+    next(iter(batch))
+    for _ in batch:
+        next(iter(batch))
+    any(batch)
 
     group.commit()
 
     assert committed(group) == COUNT
-    assert warned_counts() == [3]
-
-
-@only("file", *SERVERS)
-def test_a_transaction_warns_of_an_abandoned_loop(store: Store, group: Group, batch: Any, warned_counts: Any) -> None:
-    with store.transaction(group):
-        fail_at_the_second_record(batch)
-
-    assert warned_counts() == [3]
 
 
 @only("file")
-def test_the_warning_is_printed_if_logging_is_not_configured(
-    group: Group, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    fail_at_the_second_record(group.poll(None))
-
-    with monkeypatch.context() as patch:
-        patch.setattr(logging.root, "handlers", [])
-        group.poll(0)
-
-    assert "group.records()" in capsys.readouterr().err
-
-
-@only("file")
-def test_a_batch_is_reported_once(group: Group, warned_counts: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batch_loops, "WARNING_INTERVAL_SECONDS", 0.0)
-    fail_at_the_second_record(group.poll(None))
-
-    group.commit()
-    group.poll(0)
-
-    assert warned_counts() == [3]
-
-
-@only("file")
-@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
-def test_warnings_of_abandoned_loops_are_rate_limited(store: Store, kind: str, warned_counts: Any) -> None:
-    topic = store.topic("in", value=int)
-    topic.append_many(range(30))
-
-    with getattr(store, kind)("g", topic) as group:
-        while records := group.poll(0, max_records=3):
-            next(iter(records))
-
-    assert warned_counts() == [2]
-
-
-@only("file")
-def test_the_furthest_loop_counts(group: Group, batch: Any, warned_counts: Any) -> None:
-    for count in (1, 3, 2, 1):
-        list(islice(batch, count))
+def test_a_batch_without_a_loop_is_confirmed(group: Group, batch: Any) -> None:
+    assert batch[0] in batch
+    assert len(batch[1:]) == len(batch) - 1
 
     group.commit()
 
-    assert warned_counts() == [2]
+    assert committed(group) == COUNT
 
 
 @only("file")
-def test_peeks_around_and_inside_a_full_loop_cause_no_warning(group: Group, batch: Any, warned_counts: Any) -> None:
-    next(iter(batch))
-    for _ in batch:
-        next(iter(batch))
-        next(iter(batch))
-    group.commit()
-    next(iter(batch))
-    group.poll(0)
+def test_a_poll_in_a_running_loop_returns_the_rest(group: Group) -> None:
+    running = iter(group.poll(None))
+    list(islice(running, 3))
 
-    assert warned_counts() == []
+    assert [record.value for record in group.poll(None)] == [2, 3, 4]
 
 
 @only("file")
-def test_a_batch_without_a_loop_causes_no_warning(group: Group, warned_counts: Any) -> None:
-    for batch in group.batches(until="end"):
-        sum(batch.values)
+def test_a_new_iterator_gets_the_whole_batch(group: Group) -> None:
+    """The exception has also left the loop over the batches, and may have rolled back a bulk insert."""
+    leave_at(2, next(group.batches()))
 
-    assert warned_counts() == []
-
-
-@only("file")
-def test_records_that_are_delivered_again_cause_no_warning(store: Store, group: Group, warned_counts: Any) -> None:
-    fail_at_the_second_record(next(group.batches()))
-    with store.transaction(group) as tx:
-        fail_at_the_second_record(group.poll(None))
-        tx.abort()
-    fail_at_the_second_record(group.poll(None))
-    group.seek(group.assignment[0], 1)
-    fail_at_the_second_record(group.poll(None))
-    group.close()
-
-    assert warned_counts() == []
-
-
-@only("file")
-@pytest.mark.parametrize(("enable_auto_commit", "expected"), [(True, [4]), (False, [])])
-def test_a_poll_in_an_unfinished_loop_warns_if_it_leads_to_a_commit(
-    store: Store, enable_auto_commit: bool, expected: list[int], warned_counts: Any
-) -> None:
-    topic = store.topic("in", value=int)
-    topic.append_many(range(COUNT))
-
-    with store.consumer_group("g", topic, enable_auto_commit=enable_auto_commit) as group:
-        for _ in group.poll(None):
-            group.poll(0)
-
-    assert warned_counts() == expected
+    assert next(group.batches()).values == ALL
 
 
 @only("file")
@@ -520,35 +504,189 @@ def test_a_peek_does_not_keep_a_confirmed_list_in_memory(group: Group) -> None:
         gc.enable()
 
 
-@only("file", *SERVERS)
-@pytest.mark.parametrize(("released_count", "expected"), [(0, [3]), (1, [2]), (3, [])])
-def test_a_share_group_warns_of_the_unreached_records_that_it_accepts(
-    store: Store, released_count: int, expected: list[int], warned_counts: Any
-) -> None:
-    topic = store.topic("jobs", value=int)
+# Nothing repeats forever
+
+
+@everywhere
+def test_five_loops_that_are_left_at_one_record_raise(group: Group, request_more: Any) -> None:
+    leave_at(2, request_more())
+    for _ in range(4):
+        leave_at(0, request_more())
+    with pytest.raises(UsageError, match=r"offset 2.*group\.records\(\).*list\(batch\)"):
+        request_more()
+
+    for _ in range(5):
+        leave_at(0, request_more())
+    with pytest.raises(UsageError):
+        request_more()
+
+    assert unread(group) == [2, 3, 4]
+
+
+@only("file")
+def test_progress_starts_the_count_again(group: Group) -> None:
+    for _ in range(COUNT - 1):
+        leave_at(1, group.poll(None))
+        for _ in range(3):
+            leave_at(0, group.poll(None))
+
+    assert [record.value for record in group.poll(None)] == [COUNT - 1]
+
+
+@only("file")
+def test_a_program_that_seeks_may_retry_without_a_limit(group: Group) -> None:
+    for _ in range(10):
+        leave_at(0, group.poll(None))
+        group.seek(group.assignment[0], 0)
+
+    assert unread(group) == ALL
+
+
+@only("file")
+def test_partitions_that_take_turns_reach_the_limit(store: Store) -> None:
+    topic = store.topic("in", partitions=2, value=int)
+    for partition in range(2):
+        topic.append_many(range(COUNT), partition=partition)
+
+    def peek_at_each_list(group: Group) -> None:
+        for _ in range(10):
+            any(group.poll(None))
+
+    with store.consumer_group("g", topic) as group, pytest.raises(UsageError):
+        peek_at_each_list(group)
+
+
+# Leaving the block
+
+
+def read_once(store: Store, handle: Callable[[Any], object], *, way: str = "poll", **settings: Any) -> list[int]:
+    """Run a script that handles one list or batch, and return what is left for its next run."""
+    topic = store.topic("in", value=int)
     topic.append_many(range(COUNT))
+    with suppress(OSError), store.consumer_group("g", topic, **settings) as group:
+        handle(group.poll(None) if way == "poll" else next(group.batches()))
+    with store.consumer_group("g", topic) as group:
+        return unread(group)
 
-    with store.share_group("g", topic) as group:
-        records = group.poll(None)
-        fail_at_the_second_record(records)
-        for record in records[COUNT - released_count :]:
-            group.release(record)
-        group.poll(0)
 
-    assert warned_counts() == expected
+@everywhere
+@pytest.mark.parametrize("way", ["poll", "batches"])
+@pytest.mark.parametrize(
+    ("handle", "expected"), [(list, []), (partial(leave_at, 2), [2, 3, 4]), (len, ALL)], ids=["end", "left", "no loop"]
+)
+def test_a_normal_exit_confirms_what_a_loop_has_passed(store: Store, way: str, handle: Any, expected: Any) -> None:
+    assert read_once(store, handle, way=way) == expected
 
 
 @only("file", *SERVERS)
-def test_a_share_group_does_not_warn_of_records_that_a_loop_reaches(store: Store, warned_counts: Any) -> None:
-    topic = store.topic("jobs", value=int)
-    topic.append_many(range(COUNT))
-
-    with store.share_group("g", topic) as group:
-        fail_at_the_second_record(group.poll(None))
-        next(group.records())
-        records = group.poll(None)
-        next(iter(records))
+def test_an_exit_by_an_exception_confirms_nothing(store: Store) -> None:
+    def fail_after_the_loop(records: Any) -> None:
         list(records)
-        group.poll(0)
+        raise OSError
 
-    assert warned_counts() == []
+    assert read_once(store, fail_after_the_loop) == ALL
+
+
+@only("file", *SERVERS)
+def test_an_exit_without_auto_commit_confirms_nothing(store: Store) -> None:
+    assert read_once(store, list, enable_auto_commit=False) == ALL
+
+
+@everywhere
+def test_an_undecodable_record_is_not_confirmed(store: Store) -> None:
+    raw_topic = store.topic("in")
+    raw_topic.append_many([b"0", b"{", b"2"])
+
+    with store.consumer_group("g", store.topic("in", value=JSON)) as group:
+        list(group.poll(None))
+        for request_more in (partial(group.poll, None), partial(next, group.batches()), partial(unread, group)):
+            with pytest.raises(DeserializationError, match=r"offset 1.*on_error='skip'"):
+                request_more()
+        group.commit()
+
+    with store.consumer_group("g", raw_topic) as raw_group:
+        assert [record.value for record in raw_group.records(until="end")] == [b"{", b"2"]
+
+
+# A transaction covers the whole batch
+
+
+@everywhere
+def test_a_transaction_is_refused_after_a_loop_that_was_left_early(store: Store, group: Group, batch: Any) -> None:
+    def send_two() -> None:
+        with store.transaction(group) as tx:
+            for _ in islice(batch, 2):
+                tx.send("out", b"")
+
+    with pytest.raises(TransactionStateError, match="left early"):
+        send_two()
+
+    assert list(store.topic("out").read()) == []
+    assert unread(group) == ALL
+
+
+@only("file")
+def test_a_transaction_may_leave_its_loop_at_the_last_record(store: Store, group: Group, batch: Any) -> None:
+    with store.transaction(group):
+        list(zip(range(COUNT), batch, strict=False))
+
+    assert committed(group) == COUNT
+    assert unread(group) == []
+
+
+@only("file")
+def test_a_transaction_is_refused_if_it_gets_a_record_twice(store: Store, group: Group) -> None:
+    def poll_twice() -> None:
+        with store.transaction(group):
+            leave_at(2, group.poll(None))
+            list(group.poll(None))
+
+    with pytest.raises(TransactionStateError, match="left early"):
+        poll_twice()
+
+    assert unread(group) == ALL
+
+
+@only("file")
+def test_a_transaction_that_polls_may_follow_a_failed_one(store: Store, group: Group) -> None:
+    with store.transaction(group) as tx:
+        leave_at(2, group.poll(None))
+        tx.abort()
+
+    with store.transaction(group):
+        list(group.poll(None))
+
+    assert committed(group) == COUNT
+
+
+@everywhere
+def test_a_second_transaction_for_one_batch_is_refused(store: Store, group: Group, batch: Any) -> None:
+    with store.transaction(group) as tx:
+        tx.send("out", b"")
+
+    for _ in range(2):
+        with pytest.raises(TransactionStateError, match="offsets 0 to 4"), store.transaction(group) as tx:
+            tx.send("out", b"")
+
+    assert len(list(store.topic("out").read())) == 1
+
+
+@only("file")
+def test_each_transaction_may_poll_its_own_list(store: Store, group: Group) -> None:
+    for _ in range(COUNT + 2):
+        with store.transaction(group):
+            list(group.poll(0, max_records=1))
+
+    assert committed(group) == COUNT
+
+
+@only("file")
+def test_a_transaction_may_commit_a_seek_after_another_one(store: Store, group: Group, batch: Any) -> None:
+    with store.transaction(group):
+        pass
+    group.seek(group.assignment[0], 1)
+
+    with store.transaction(group):
+        pass
+
+    assert committed(group) == 1

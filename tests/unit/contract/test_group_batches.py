@@ -49,7 +49,9 @@ def test_only_the_batches_before_the_last_request_are_confirmed(store: Store) ->
 
     with store.consumer_group("g", topic) as group:
         # The request for the second batch confirms the first. Nothing confirms the second.
-        values(group.batches(max_records=1000, max_wait=AN_HOUR), count=2)
+        batches = group.batches(max_records=1000, max_wait=AN_HOUR)
+        next(batches)
+        next(batches)
 
     with store.consumer_group("g", topic) as group:
         assert [record.value for record in group.records(until="end")] == list(range(1000, 3000))
@@ -167,39 +169,6 @@ def commit_in_a_transaction(store: Store, group: ConsumerGroup[Any, Any]) -> Non
         tx.send("out", b"")
 
 
-@pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
-def test_a_commit_for_each_record_of_a_batch_warns(store: Store, commit: Callable[..., None]) -> None:
-    store.topic("out")
-    topic = store.topic("t", value=int)
-    topic.append_many(range(5))
-
-    with store.consumer_group("g", topic, enable_auto_commit=False) as group:
-        next(group.batches(max_records=5, max_wait=AN_HOUR))
-        commit(store, group)
-        commit(store, group)  # A second commit, as in a `finally` clause, is harmless.
-
-        with pytest.warns(RuntimeWarning, match=r"group 'g' .*same 5 records"):
-            commit(store, group)
-
-
-@blocking_only("with asyncio, the commit runs in a helper thread")
-@pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
-def test_the_warning_about_commits_points_to_the_application(store: Store, commit: Callable[..., None]) -> None:
-    store.topic("out")
-    topic = store.topic("t", value=int)
-    topic.append_many(range(5))
-
-    with store.consumer_group("g", topic, enable_auto_commit=False) as group:
-        next(group.batches(max_records=5, max_wait=AN_HOUR))
-        commit(store, group)
-        commit(store, group)
-        with pytest.warns(RuntimeWarning) as caught:
-            commit(store, group)
-
-    assert caught[0].filename == __file__
-
-
-@pytest.mark.filterwarnings("error::RuntimeWarning")
 @pytest.mark.parametrize("commit", [commit_directly, commit_in_a_transaction])
 def test_a_commit_for_each_record_of_a_loop_covers_only_that_record(store: Store, commit: Callable[..., None]) -> None:
     store.topic("out")

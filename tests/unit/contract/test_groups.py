@@ -70,7 +70,7 @@ def test_polls_confirm_the_poll_before(store: kafkalite.Store, topic: kafkalite.
         assert values(group.poll(timeout=60, max_records=2)) == "cd"
 
     with store.consumer_group("g", topic) as group:
-        assert values(group.poll(timeout=60)) == "cde"  # no later poll confirmed c and d
+        assert values(group.poll(timeout=60)) == "e"  # leaving the block confirmed c and d
         assert group.poll(timeout=0.01) == []
 
 
@@ -144,6 +144,7 @@ def test_undecodable_records(store: kafkalite.Store, policy: str) -> None:
         if policy == "raise":
             with pytest.raises(DeserializationError, match="offset 1"):
                 next(records)
+            group.seek(group.assignment[0], 2)
         assert [record.value for record in records] == [3]
 
     if policy == "dead_letter":

@@ -13,7 +13,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, aio, tasks
-from kafkalite.api.groups import batch_loops
+from kafkalite.api.groups import loops
 from kafkalite.errors import ClosedError, ConfigError, DeserializationError, SerializationError, TopicSettingsError
 from kafkalite.runtime.habits import ADVICE
 from kafkalite.storage.engine import DEFAULT_TIMEOUT
@@ -116,7 +116,7 @@ def test_the_advice_names_only_methods_that_exist() -> None:
 
 @pytest.mark.parametrize("class_name", sorted(ADVICE.keys() - {"module"}))
 def test_every_foreign_name_gives_its_advice_and_is_hidden(class_name: str) -> None:
-    modules = (kafkalite, aio, tasks, batch_loops)
+    modules = (kafkalite, aio, tasks, loops)
     classes = [getattr(module, class_name) for module in modules if hasattr(module, class_name)]
     assert classes
 

@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite import Topic
 from kafkalite.errors import ConfigError, DeserializationError, RecordTooLargeError, UnknownTopicError
-from tests.unit.local.groups.kit import Store, next_offset
+from tests.unit.local.groups.kit import FIRST, Store, next_offset
 
 pytestmark = pytest.mark.store("file", durability="none")
 
@@ -71,7 +71,7 @@ def test_letter_and_offset_are_one_commit(store: Store, spoiled: Topic[Any, Any]
         assert dead.end_offsets() == {0: 2}
 
 
-def test_letter_that_the_backend_refuses_is_raised_once(
+def test_letter_that_the_backend_refuses_is_raised_until_a_seek(
     store: Store, spoiled: Topic[Any, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -82,8 +82,10 @@ def test_letter_that_the_backend_refuses_is_raised_once(
         records = iter(group)
         assert next(records).value == 1
         for offset in (1, 2):
-            with pytest.raises(DeserializationError, match=rf"offset {offset}.*does not fit"):
+            with pytest.raises(DeserializationError, match=rf"offset {offset}.*does not fit.*seek"):
                 next(records)
+            assert group.position() == {FIRST: offset}
+            group.seek(FIRST, offset + 1)
         assert next(records).value == 4
 
 

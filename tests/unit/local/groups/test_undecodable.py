@@ -1,4 +1,4 @@
-"""Records that cannot be decoded, without `on_error`: each raises an error, and the group continues after it."""
+"""Records that cannot be decoded, without `on_error`: each raises an error, and the group stays at it."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import kafkalite
-from kafkalite import Topic
+from kafkalite import ConsumerGroup, Topic
 from kafkalite.errors import DeserializationError
 from tests.unit.local.groups.kit import FIRST, Store, next_offset, one
 
@@ -22,7 +22,14 @@ def spoiled(store: Store) -> Topic[Any, Any]:
     return store.topic("t", value=kafkalite.JSON)
 
 
-def collected(records: Iterator[Any]) -> list[Any]:
+def seek_past(group: ConsumerGroup[Any, Any], error: DeserializationError) -> int:
+    """Skip the record of an error, and return its offset."""
+    assert error.record is not None
+    group.seek(FIRST, error.record.offset + 1)
+    return error.record.offset
+
+
+def collected(group: ConsumerGroup[Any, Any], records: Iterator[Any]) -> list[Any]:
     """Values, and in the place of bad records their offsets as strings."""
     received: list[Any] = []
     while True:
@@ -31,27 +38,24 @@ def collected(records: Iterator[Any]) -> list[Any]:
         except StopIteration:
             return received
         except DeserializationError as error:
-            received.append(f"bad {error.record and error.record.offset}")
+            received.append(f"bad {seek_past(group, error)}")
 
 
-def test_iteration_continues_after_an_undecodable_record(store: Store, spoiled: Topic[Any, Any]) -> None:
+def test_iteration_continues_after_a_seek_past_an_undecodable_record(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
-        assert collected(group.records(until="end")) == [1, "bad 1", 3, "bad 3", 5]
+        assert collected(group, group.records(until="end")) == [1, "bad 1", 3, "bad 3", 5]
     assert next_offset(store) == 5
 
 
-def test_new_loop_continues_after_the_record_that_raised(store: Store, spoiled: Topic[Any, Any]) -> None:
+def test_new_loop_gets_the_record_that_raised(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
         received: list[Any] = []
-        for position in (1, 3):
-            with pytest.raises(DeserializationError, match=r"the next record.*on_error='skip', or dead_letter=TOPIC"):
+        for _ in range(7):
+            with pytest.raises(DeserializationError, match=r"offset 1.*on_error='skip', or dead_letter=TOPIC"):
                 received.extend(record.value for record in group.records(until="end"))
-            assert group.position() == {FIRST: position}
-        assert [record.value for record in group.records(until="end")] == [5]
-        assert received == [1, 3]
-        group.seek(FIRST, 1)
-        with pytest.raises(DeserializationError):
-            one(group)
+
+    assert received == [1]
+    assert next_offset(store) == 1
 
 
 def test_leaving_right_at_the_raised_record_repeats_it(store: Store, spoiled: Topic[Any, Any]) -> None:
@@ -63,19 +67,19 @@ def test_leaving_right_at_the_raised_record_repeats_it(store: Store, spoiled: To
         with pytest.raises(DeserializationError):
             one(group)
         group.commit()
-        assert group.committed() == {FIRST: 2}
-        assert one(group).value == 3
+        assert group.committed() == {FIRST: 1}
 
 
 def test_max_records_and_batches_survive_raising(store: Store, spoiled: Topic[Any, Any]) -> None:
     with store.consumer_group("g", spoiled) as group:
-        assert collected(group.records(until="end", max_records=4)) == [1, "bad 1", 3, "bad 3"]
+        assert collected(group, group.records(until="end", max_records=4)) == [1, "bad 1", 3, "bad 3"]
         assert one(group).value == 5
     with store.consumer_group("other", spoiled) as group:
         batches = group.batches(until="end")
         assert next(batches).values == [1]
         with pytest.raises(DeserializationError):
             next(batches)
+        group.seek(FIRST, 2)
         assert next(batches).values == [3]
 
 
@@ -93,5 +97,5 @@ def test_poll_raises_the_bad_record_in_its_place(store: Store, spoiled: Topic[An
             try:
                 polls.append([record.value for record in group.poll(timeout=0)])
             except DeserializationError as error:
-                polls.append(error.record and error.record.offset)
+                polls.append(seek_past(group, error))
         assert polls == [[1], 1, [3], 3, [5], []]
