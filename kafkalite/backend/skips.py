@@ -5,7 +5,7 @@ Only the log start offset counts, which retention and `delete_records` raise. Th
 
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.model import TopicPartition
-from kafkalite.runtime.log import warn_visibly
+from kafkalite.runtime.log import log
 
 _ADVICE = "If retention removed them, increase the topic's retention_ms or retention_bytes"
 
@@ -30,13 +30,13 @@ def reset_offset(group_id: str, partition: TopicPartition, offset: int, bounds: 
         )
 
     new_offset = max(log_start, end) if policy == "latest" else log_start
-    warn_visibly(f"{_place(partition)}: {problem}. The group continues at offset {new_offset}. {advice}")
+    log().warning(f"{_place(partition)}: {problem}. The group continues at offset {new_offset}. {advice}")
     return new_offset
 
 
 def warn_of_removed_jobs(group_id: str, partition: TopicPartition, first: int, last: int) -> None:
     """Warn that a share group skips its unfinished records from offset `first` to `last`."""
-    warn_visibly(
+    log().warning(
         f"{_place(partition)}: offsets {first} to {last} were removed before share group {group_id!r} had finished all "
         f"of them. The group skips them. {_ADVICE}"
     )

@@ -18,7 +18,7 @@ from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.runtime import interrupts
-from kafkalite.runtime.log import RepeatedLog, warn_visibly
+from kafkalite.runtime.log import RepeatedLog, log
 
 rarely: Final = RepeatedLog("kafkalite.mirror")
 
@@ -144,7 +144,7 @@ class Destination:
 
         if self._key_partitions.misplaced(keys, partition):
             self._has_misplaced_keys = True
-            warn_visibly(
+            log("kafkalite.mirror").warning(
                 f"the mirror's copy {self.topic.name!r} gets keys in partition {partition} that belong in another one, "
                 "so lookups miss those records unless they pass partition=. Give the copy as many partitions as its "
                 "source, and set partitioner=murmur2_random in the source's librdkafka producers"

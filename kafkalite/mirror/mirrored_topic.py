@@ -33,7 +33,7 @@ from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicS
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
 from kafkalite.mirror.progress import PartitionProgress, RawBatch, RawTopic, Route, StoredProgress, checksum, rarely
-from kafkalite.runtime.log import warn_visibly
+from kafkalite.runtime.log import log
 
 MIRRORED_SETTINGS: Final = (
     "retention_ms",
@@ -423,7 +423,7 @@ class MirroredTopic:
         return starts
 
     def _report_removed(self, partition: int, start: int, end: int) -> None:
-        warn_visibly(
+        log("kafkalite.mirror").warning(
             f"topic {self.name!r}, partition {partition}: offsets {start} to {end - 1} were removed from the source "
             "before the mirror copied them"
         )

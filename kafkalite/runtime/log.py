@@ -1,7 +1,7 @@
 """The `kafkalite` logger, and the limits on repeated lines.
 
-The logger is silent until the application configures logging, or runs a worker pool (`end_silence`). Only
-`warn_visibly` is an exception.
+The logger has no handler, so Python prints its warnings and errors unless the application has configured logging. A
+healthy program must print nothing: whatever it can cause is logged at INFO or DEBUG.
 
 A retry loop has an `Outage`. A message that records or clients can cause again and again goes to `rarely`. Both log the
 first occurrence, then one after 1, 2, 4 … minutes and at least hourly, and the end. The rest is logged at DEBUG.
@@ -139,27 +139,9 @@ def log(name: str = "kafkalite") -> "logging.Logger":
     """
     import logging  # noqa: PLC0415  (slow to import)
 
-    _add_null_handler()
     logger = logging.getLogger(name)
     logger.addFilter(sanitize)
     return logger
-
-
-@cache
-def _add_null_handler() -> "logging.Handler":
-    """Silence the package, the first time that this is called. Return the handler that does so."""
-    import logging  # noqa: PLC0415  (slow to import)
-
-    handler = logging.NullHandler()
-    package_logger = logging.getLogger("kafkalite")
-    if not package_logger.handlers:
-        package_logger.addHandler(handler)
-    return handler
-
-
-def end_silence() -> None:
-    """From now on, let `logging` print warnings and errors on standard error if it finds no handler for them."""
-    log().removeHandler(_add_null_handler())
 
 
 def has_handlers() -> bool:
@@ -169,21 +151,6 @@ def has_handlers() -> bool:
     loggers = [logging.root, *logging.root.manager.loggerDict.values()]
     handlers = [handler for logger in loggers if isinstance(logger, logging.Logger) for handler in logger.handlers]
     return not all(isinstance(handler, logging.NullHandler) for handler in handlers)
-
-
-def warn_visibly(message: str) -> None:
-    """Log a warning. If the application has not configured logging, print it on standard error, as `logging` would."""
-    import logging  # noqa: PLC0415  (slow to import)
-
-    logger = log()
-    logger.warning("%s", message)
-
-    handlers = list(logger.handlers)
-    if logger.propagate:
-        handlers += logging.root.handlers
-    if handlers == [_add_null_handler()] and logger.isEnabledFor(WARNING) and logging.lastResort is not None:
-        record = logger.makeRecord(logger.name, WARNING, __file__, 0, log_text(message), (), None)
-        logging.lastResort.handle(record)
 
 
 class ProgressDisplay(Protocol):

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from kafkalite.errors import StoreBusyError
-from kafkalite.runtime.log import log, progress_display, warn_visibly
+from kafkalite.runtime.log import log, progress_display
 from kafkalite.system import clock, shared_page
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import ProcessLock
@@ -50,7 +50,7 @@ class RebuildProgress:
 
         message = f"finished {self._subject} in {clock.monotonic() - self._started:.1f} s"
         if self._has_warned:
-            warn_visibly(message)
+            log().warning(message)
         else:
             log().info("%s", message)
 
@@ -73,7 +73,7 @@ class RebuildProgress:
         if now >= self._next_warning and not is_display_enough:
             self._next_warning = now + WARNING_INTERVAL_SECONDS
             self._has_warned = True
-            warn_visibly(
+            log().warning(
                 f"{self._subject}, because {self._reason}: {phase}, {percent} % done. Let it finish: a restart "
                 "would begin again"
             )
@@ -100,4 +100,4 @@ def take_after_rebuild(recover: ProcessLock, path: Path, run: Path, timeout: flo
             deadline = Deadline(timeout)
         if is_progressing and next_warning.passed():
             next_warning = Deadline(WARNING_INTERVAL_SECONDS)
-            warn_visibly(f"waiting for another process, which is rebuilding the index of {path}")
+            log().warning(f"waiting for another process, which is rebuilding the index of {path}")

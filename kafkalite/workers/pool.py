@@ -8,7 +8,6 @@ from kafkalite.api import enclosing
 from kafkalite.api.share_group import ShareGroup
 from kafkalite.api.topic import Topic
 from kafkalite.errors import ConfigError
-from kafkalite.runtime.log import end_silence
 from kafkalite.system import greenlets, init_process
 from kafkalite.workers import time_limits
 from kafkalite.workers.arguments import (
@@ -99,9 +98,6 @@ def run_pool(
     check_count("workers", workers, MAX_WORKERS)
 
     enclosing.refuse_write(group._backend, "the work of a pool", "run the pool outside the transaction")
-
-    # A pool catches its handler's exceptions, so without a log nobody would learn of them.
-    end_silence()
 
     until = options.get("until")
     with Lifetime(group, is_finite=until is not None) as lifetime:

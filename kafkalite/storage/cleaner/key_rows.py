@@ -14,7 +14,7 @@ import lmdb
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import StoreBusyError, StoreFullError
 from kafkalite.formats.records.partitioner import KeyPartitions
-from kafkalite.runtime.log import warn_visibly
+from kafkalite.runtime.log import log
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import checkpoint, index, ledger
@@ -42,7 +42,7 @@ def build(engine: Engine, topic: TopicState, switch_on: Callable[[Callable[[lmdb
         switch_on(builder.finish)
 
     if builder.misplaced_partition is not None:
-        warn_visibly(
+        log().warning(
             f"topic {topic.name!r} has keys in partition {builder.misplaced_partition} that belong in another one, so "
             "lookups miss those records unless they pass partition=. Partitions were added, or a producer chose them "
             "differently. Use kafkalite.repartition() to move each key to its partition, and set "

@@ -9,7 +9,6 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import StoreBusyError
-from kafkalite.runtime.log import _add_null_handler, log
 from kafkalite.storage import recovery
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.opening import opener
@@ -62,7 +61,6 @@ def test_a_long_rebuild_is_visible_once_with_any_logging(
     capsys: pytest.CaptureFixture[str],
     is_configured: bool,
 ) -> None:
-    monkeypatch.setattr(log(), "handlers", [_add_null_handler()])
     if not is_configured:
         monkeypatch.setattr(logging.root, "handlers", [])
 
