@@ -90,7 +90,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumergroup }} has lag and makes no progress. Run kafkalite group describe."
-      # A stalled group ends up here when its hung member is removed. The offsets show consumers that join no group.
+      # A stalled group ends up here when its hung member is killed. The offsets show consumers that join no group.
       - alert: KafkaliteGroupWithoutMembers
         expr: >
           max by (job, consumergroup) (kafka_consumergroup_lag_sum{job=~"kafkalite.*"}) > 0

@@ -1,16 +1,20 @@
 """Only death takes work away: a live member keeps its records, unless the user has set a time limit."""
 
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import Store, Topic
+from kafkalite.api.store import engine_of
 from kafkalite.backend.protocols import Exchange
 from kafkalite.console import diagnosis
-from kafkalite.errors import InvalidRecordStateError
+from kafkalite.errors import FencedMemberError, InvalidRecordStateError
+from kafkalite.formats.codec.group_records import ConsumerGroupMemberMetadata
 from kafkalite.network.client.native import share_member
 from kafkalite.network.protocol.apis.share import ShareSettings
+from kafkalite.storage.state_records import records_of_kind
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock
 
@@ -63,8 +67,6 @@ def test_a_slow_list_of_jobs_runs_once(
 def test_a_server_that_knows_only_time_limits_renews_the_locks(
     store: Store, client: Store, jobs: Topic[bytes, int], manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with client.share_group("g", "jobs"):
-        pass
     # Such a server skips the tagged field, as if it had not been sent.
     monkeypatch.setattr(share_member, "ShareSettings", lambda has_no_time_limit, **fields: ShareSettings(**fields))
 
@@ -184,3 +186,33 @@ def test_a_slow_consumer_keeps_its_partition_even_while_another_waits_for_it(
             slow.poll(timeout=0)
 
     assert lost == []
+
+
+def stored_rebalance_timeouts(store: Store) -> list[int]:
+    members = engine_of(store).read(lambda snapshot: list(records_of_kind(snapshot, ConsumerGroupMemberMetadata, "g")))
+    return [member.rebalance_timeout_ms for member in members]
+
+
+def test_a_static_member_does_not_inherit_the_limit_that_is_stored_for_it(store: Store) -> None:
+    topic = store.topic("events")
+    with store.consumer_group("g", topic, group_instance_id="one", max_poll_interval_ms=300_000):
+        pass
+
+    with store.consumer_group("g", topic, group_instance_id="one"):
+        assert stored_rebalance_timeouts(store) == [2**31 - 1]
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("client", ["served"], indirect=True)
+def test_over_a_connection_the_limit_is_a_day_and_exceeding_it_raises(
+    store: Store, client: Store, jobs: Topic[bytes, int]
+) -> None:
+    with client.consumer_group("g", "jobs") as group:
+        assert group.poll(timeout=60)
+        assert stored_rebalance_timeouts(store) == [24 * 3_600_000]
+
+        member: Any = group._session.member
+        member._on_poll_interval_exceeded()
+
+        with pytest.raises(FencedMemberError, match="86400000 ms"):
+            group.poll(timeout=60)

@@ -149,7 +149,7 @@ def test_the_cause_reaches_the_member_that_writes_the_letter(
     store: kafkalite.Store, manual_clock: ManualClock, cause: str
 ) -> None:
     fill(store, [b"a"])
-    options: dict[str, Any] = {"max_delivery_count": 1, "dead_letter": "dead"}
+    options: dict[str, Any] = {"max_delivery_count": 1, "dead_letter": "dead", "acquire_timeout_ms": 30_000}
     with store.share_group("g", "jobs", **options) as owner:
         assert owner.poll(timeout=0)
         if cause == "worker died":
@@ -171,7 +171,7 @@ def test_a_late_acknowledgement_is_logged_by_name(
     store: kafkalite.Store, manual_clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     fill(store, [b"a"])
-    with store.share_group("g", "jobs") as group:
+    with store.share_group("g", "jobs", acquire_timeout_ms=30_000) as group:
         group._acquisitions.names[group.poll(timeout=0)[0][:3]] = "task resize"
         manual_clock.advance(31)
     assert "not release task resize" in caplog.text

@@ -134,7 +134,7 @@ def progress(store: kafkalite.Store) -> list[tuple[int | None, int | None, int |
 def test_share_group_is_listed_with_what_is_in_flight(store: kafkalite.Store) -> None:
     store.admin.alter_offsets("a", {ZERO: 1})
     with store.share_group("g", ["t"]) as group:
-        first = min(group.poll())
+        first = min(group.poll()[:])  # A slice is no loop, so leaving releases the others.
         assert progress(store) == [(0, 2, 2), (0, 1, 1)]
         group.accept(first)
         group.commit()

@@ -323,7 +323,8 @@ def test_heartbeat_thread_commits_when_the_member_waits(tmp_path: Path, open_sto
 
 def test_polling_records_with_equal_offsets_counts_as_progress(tmp_path: Path, open_store: OpenStore) -> None:
     store = open_store(tmp_path / "s.klite", durability="none")
-    with store.consumer_group("g", filled(store, 1, partitions=2), enable_auto_commit=False) as group:
+    topic = filled(store, 1, partitions=2)
+    with store.consumer_group("g", topic, enable_auto_commit=False, max_poll_interval_ms=300_000) as group:
         heartbeat = heartbeat_service(engine_of(store))
         member = member_of(group)
         heartbeat.remove(member)  # only this test looks after it

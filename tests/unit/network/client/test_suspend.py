@@ -26,7 +26,7 @@ def test_a_client_knows_that_its_lock_and_its_login_have_expired(
     with (
         kafkalite.serve(store, port=0, connections_max_reauth_ms=600_000) as server,
         kafkalite.connect(f"kafka://{server.bootstrap}", config=login) as remote,
-        remote.share_group("g", "t") as group,
+        remote.share_group("g", "t", acquire_timeout_ms=30_000) as group,
     ):
         [record] = group.poll(timeout=60)
         member = group._acquisitions.member
