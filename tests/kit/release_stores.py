@@ -149,7 +149,8 @@ def write_jobs(store: Store, members: ExitStack) -> None:
     store.admin.alter_group("workers", share_partition_max_record_locks=500)
     workers = members.enter_context(store.share_group("workers", jobs, dead_letter=store.topic("jobs.dead")))
 
-    _, accepted, released, retried, deferred, rejected = workers.poll(max_records=6, timeout=30)
+    # A slice is no loop, so the first job is not accepted when the member leaves.
+    accepted, released, retried, deferred, rejected = workers.poll(max_records=6, timeout=30)[1:]
     workers.accept(accepted)
     workers.release(released)
     workers.release(retried, delay=HOUR)
