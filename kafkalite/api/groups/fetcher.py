@@ -1,6 +1,6 @@
 """Answers a program's requests for a consumer group's records: it waits for them, takes them and decodes them.
 
-A request confirms only the records that were delivered to the same *requester*: one iterator, or all calls of `poll`.
+A request confirms only the records that were delivered to the same requester: one iterator, or all calls of `poll`.
 That is how a new loop gets the in-flight records again. If a rebalance callback polls, those records are confirmed when
 the enclosing loop continues.
 

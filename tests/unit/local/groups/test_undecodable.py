@@ -25,8 +25,9 @@ def spoiled(store: Store) -> Topic[Any, Any]:
 def seek_past(group: ConsumerGroup[Any, Any], error: DeserializationError) -> int:
     """Skip the record of an error, and return its offset."""
     assert error.record is not None
-    group.seek(FIRST, error.record.offset + 1)
-    return error.record.offset
+    offset: int = error.record.offset
+    group.seek(FIRST, offset + 1)
+    return offset
 
 
 def collected(group: ConsumerGroup[Any, Any], records: Iterator[Any]) -> list[Any]:
