@@ -13,7 +13,7 @@ no thread meanwhile, even on a connection.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar, cast
@@ -22,13 +22,14 @@ from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.api.following import KeyFollower
+from kafkalite.api.writing import write_order
 from kafkalite.backend.protocols import Fetched, Reader
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.noop import always
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
+from kafkalite.system.loop.threads import CALLBACKS, READS, DedicatedThread, call_in_loop, outcome
 from kafkalite.system.loop.waiting import NothingYet
 from kafkalite.system.wakeup import MAX_SLEEP
 
@@ -207,6 +208,12 @@ def _create_feed(context: Context, open_source: Callable[[], S], *, in_thread: b
     return ThreadFeed(context, open_source, is_lookup=not in_thread)
 
 
+async def _store_sends(context: Context, followed: Sequence[str], timeout: float | None) -> None:
+    """Store the sends of this process to the topics that an iterator follows, if that is possible."""
+    if write_order.has_sends(context.backend, followed):
+        await context.threads.call(partial(write_order.try_store_sends, context.backend, followed, timeout), CALLBACKS)
+
+
 async def _take_decoded(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
     """Return the next batch, passed through `decode`. All attempts to read it share one deadline."""
     deadline = Deadline(timeout)
@@ -223,16 +230,25 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
     __reduce__ = refuse_pickling("reader")
 
     def __init__(
-        self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
+        self,
+        owner: _Owner,
+        begin: Callable[[], Reader],
+        timeout: float | None = None,
+        *,
+        in_thread: bool = False,
+        followed: Sequence[str] = (),
     ) -> None:
+        """`followed` names the topics of a read without an end."""
         self._feed: _Feed[Reader] = _create_feed(owner._context, lambda: SplittingReader(begin()), in_thread=in_thread)
         self._owner = owner
         self._timeout = timeout
+        self._followed = followed
 
     def __repr__(self) -> str:
         return f"<async iterator of record batches from {self._owner!r}>"
 
     async def __anext__(self) -> RecordBatch[K, V]:
+        await _store_sends(self._owner._context, self._followed, self._timeout)
         batch = await _take_decoded(self._feed, decode_batch, self._timeout)
         self._owner._context.records_since_yield += len(batch)
         return batch
@@ -248,11 +264,19 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
     __reduce__ = refuse_pickling("reader")
 
     def __init__(
-        self, owner: _Owner, begin: Callable[[], Reader], timeout: float | None = None, *, in_thread: bool = False
+        self,
+        owner: _Owner,
+        begin: Callable[[], Reader],
+        timeout: float | None = None,
+        *,
+        in_thread: bool = False,
+        followed: Sequence[str] = (),
     ) -> None:
+        """`followed` names the topics of a read without an end."""
         self._feed = _create_feed(owner._context, begin, in_thread=in_thread)
         self._owner = owner
         self._timeout = timeout
+        self._followed = followed
         self._fetched_records: Iterator[Record[Any, Any]] = iter(())
         self._records_until_yield = RECORDS_PER_YIELD
 
@@ -269,4 +293,5 @@ class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
         while True:
             for record in self._fetched_records:  # This takes one record, without the cost of calling `next`.
                 return record
+            await _store_sends(self._owner._context, self._followed, self._timeout)
             self._fetched_records = await _take_decoded(self._feed, decode_records, self._timeout)

@@ -11,6 +11,7 @@ from typing import Final
 from kafkalite.aio.forwarding import in_own_thread
 from kafkalite.aio.iteration import ThreadFeed
 from kafkalite.api import query_result as sync
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.runtime.habits import refuse_pickling
 
 ROWS_PER_FETCH: Final = 1000
@@ -53,6 +54,8 @@ class QueryResult(AsyncIterator[sync.Row]):
         return self._result.warnings
 
     async def __anext__(self) -> sync.Row:
+        if may_be_enclosed():
+            sync.refuse_query(self._result._backend)
         while True:
             for row in self._rows:  # This takes one row, without the cost of calling `next`.
                 return row

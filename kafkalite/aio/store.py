@@ -23,7 +23,7 @@ from kafkalite.aio.forwarding import in_thread
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
-from kafkalite.aio.reading import after_sends
+from kafkalite.aio.reading import CheckedIterator, after_sends
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
@@ -33,6 +33,7 @@ from kafkalite.api import topic as sync_topic
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
+from kafkalite.api.query_result import refuse_query
 from kafkalite.backend.protocols import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
@@ -247,6 +248,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             UnknownTopicError: A topic does not exist.
             OffsetOutOfRangeError: `start` is outside a partition's offsets.
             ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
+            TransactionStateError: Inside a transaction, `until` is `None`, or the read would miss what that has sent.
         """
         self._context.check_open()
         if isinstance(topics, str | bytes | Topic):
@@ -254,11 +256,13 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
 
         handles = [handle_of(topic) for topic in topics]
         # With `nothing_yet`, the reader raises instead of sleeping, and the iterator waits in the event loop.
-        open_reader = partial(self._sync._reader, handles, start, until, nothing_yet)
+        open_read = partial(self._sync._open_read, handles, start, until, nothing_yet)
         names = [topic if isinstance(topic, str) else topic.name for topic in handles]
         store_sends = partial(self._sync._store_sends, handles, until)
-        open_reader, in_thread = after_sends(self._context, names, start, store_sends, open_reader)
-        return RecordIterator(self, open_reader, in_thread=in_thread)
+        open_read, in_thread = after_sends(self._context, names, start, store_sends, open_read)
+        return CheckedIterator(
+            RecordIterator, self, open_read, in_thread=in_thread, followed=names if until is None else ()
+        )
 
     async def sql(
         self,
@@ -301,8 +305,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's, or the query would
                 write another format than its target records.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
+            TransactionStateError: The call, or the use of its result, is inside a transaction of this store.
         """
         self._context.check_open()
+        refuse_query(self._context.backend)
         handles = [handle_of(topic) for topic in topics]
 
         # The feed's first `take` runs the statement in a dedicated thread. It also determines the column names there,
@@ -344,9 +350,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         Inside its block, write with `Transaction.send`. A call that would bypass the transaction, such as
         `Topic.append`, raises `TransactionStateError` unless it is inside `autocommit`.
 
-        A transaction takes no lock. Only its reads by key, which require `key_index=True`, are checked at the commit:
-        if another writer has changed such a key, it raises `OffsetConflictError`. A scan without a key is a snapshot
-        of what is stored, and is not checked.
+        A transaction takes no lock. Its commit raises `OffsetConflictError` if another writer has changed a key that
+        the block has read, or has appended to a partition that it has scanned. A read that cannot be checked, such as
+        SQL, is refused unless it is inside `autocommit`.
 
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
@@ -367,8 +373,11 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     def autocommit(self) -> "_Autocommit":
         """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
 
-        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Lookups see only what
+        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Reads see only what
         is stored, and add no precondition. Outside a transaction, the block changes nothing.
+
+        In a generator, the block covers neither the generator's caller nor the asyncio tasks that it starts. A
+        `contextlib.contextmanager` does open it for its caller.
 
         Returns:
             A context manager for one `with` or `async with` block.

@@ -12,6 +12,7 @@ waits for the writes. If one has failed and the program has not received the err
 """
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future, wait
 from datetime import datetime, timedelta
@@ -53,13 +54,18 @@ class Transaction(metaclass=AnswersHabits):
     propagates. A cancellation during the commit is raised once the outcome is known, and the deliveries report that
     outcome.
 
-    A transaction takes no lock, so others can write while it is open. Only its reads by key are checked at the commit,
-    which fails if such a key has changed: `get`, and a topic's `tail`, `read` and `batches` with `key=` and the default
-    `until`. They require `key_index=True`, and see the transaction's own records. Any other read, such as a scan
-    without a key, `items` or SQL, sees only what is stored, and is not checked.
+    A transaction takes no lock, so others can write while it is open. Instead, the commit checks what the block has
+    read, and fails if that has changed. An iterator counts where it is consumed, not where it was created.
 
-    Inside the block, other ways to write to the same store raise `TransactionStateError`, except inside
-    `Store.autocommit`.
+    - A read by key makes that key a precondition: `get`, and a topic's `tail`, `read` and `batches` with `key=` and the
+      default `until`. It requires `key_index=True`, and sees the transaction's own records.
+    - A scan makes the ends of its partitions a precondition, unless the transaction only scans: `read`, `batches`,
+      `items`, `tail` and `to_arrow`. It is refused once the transaction has sent to that topic, and on Apache Kafka.
+      A scan up to explicit offsets is always allowed, and adds no precondition.
+    - SQL, `Topic.scheduled` and reads with `until=None` cannot be checked, and are refused.
+
+    Inside the block, other ways to write to the same store raise `TransactionStateError`. Inside
+    `Store.autocommit`, nothing is refused or checked.
 
     `send`, `send_many`, `cancel`, `send_offsets` and `apply` take effect in the order of their calls, even without
     `await`. If one fails and the program does not receive the error, the commit aborts the transaction and raises it.
@@ -69,7 +75,7 @@ class Transaction(metaclass=AnswersHabits):
 
     Raises:
         TransactionStateError: The block is inside another transaction of the same store.
-        OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was stored.
+        OffsetConflictError: An expected offset did not match, or what was read has changed. Nothing was stored.
         NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
         FencedMemberError: The group member lost its partitions. Nothing was stored.
         ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
@@ -124,7 +130,7 @@ class Transaction(metaclass=AnswersHabits):
             await self._begin_in_thread()
 
         self._mark_open()
-        self._sync._scope.enter()
+        self._sync._enter_scope(sys._getframe(1))
         return self
 
     async def _begin_in_thread(self) -> None:
@@ -627,8 +633,7 @@ class Transaction(metaclass=AnswersHabits):
                 `commit` again, or `abort`. Otherwise, exiting the block raises `TransactionStateError`.
             NotEnoughReplicasError: Too few replicas are in sync. The transaction is open, as after `StoreFullError`.
             TransactionStateError: The transaction is not open.
-            OffsetConflictError: An expected offset did not match, or a key that was read has changed. Nothing was
-                stored.
+            OffsetConflictError: An expected offset did not match, or what was read has changed. Nothing was stored.
             NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
             FencedMemberError: The group member lost its partitions. Nothing was stored.
             ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.

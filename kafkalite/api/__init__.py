@@ -11,11 +11,13 @@ Modules:
     positions       turns `start` and `until` into offsets
     batches         deserializes what a backend returns
     history         reads the records of one key
+    checked_reads   makes a read count in the transaction that consumes it
     following       waits for the new records of one key
 
     producer        `Producer`: sends in batches
     transaction     `Transaction`: commits records and offsets atomically
     enclosing       which transactions enclose the running code
+    own_writes      the direct writes of a task, which must not make it conflict
     writing/        the components of producers and transactions
 
     consumer_group  `ConsumerGroup`
@@ -50,6 +52,7 @@ Terms:
     *requester*      An object that identifies one loop over a consumer group.
     *rewind*         To reset a member's confirmed positions to the committed offsets.
     *ready record*   A record that a share group's member has acquired, and not yet delivered to the program.
+    *scan*           A read of whole partitions, up to their current ends.
     *key history*    All records of one key, found through the key index.
     *key follower*   A reader that waits for the new records of one key.
 

@@ -8,28 +8,37 @@ wrong refusal is loud, whereas a wrong join would lose records.
 Nothing is reset by a token, because a block may end in another context than it began in, as FastAPI's dependencies do.
 Instead, all copies of a context share one `Scope` object, which counts until it has ended. That also frees a task or a
 thread that outlives the block.
+
+A block that a generator has entered also counts wherever that generator is resumed (`runtime.generators`). If it is
+`autocommit`, it counts only there, because the caller's writes would otherwise bypass the caller's transaction.
 """
 
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from types import FrameType
 from typing import Any, Final, Protocol
 
 from kafkalite.errors import TransactionStateError
+from kafkalite.runtime import generators
 from kafkalite.system import lifecycle
 
 AFTER_THE_TRANSACTION: Final = "call it after the transaction"
 """The advice for a write that a transaction has no method for."""
+UNCHECKED_READ: Final = "To read without a check, use `with store.autocommit():`"
+"""The advice for a read that a transaction cannot check."""
 
-_scopes: Final = ContextVar[tuple["Scope", ...]]("kafkalite.enclosing", default=())
+_blocks: Final = ContextVar[Any]("kafkalite.enclosing", default=generators.open_blocks)
+"""A tuple of the context's blocks, outermost first. In place of an empty one, it has the open blocks of generators."""
 
-may_be_enclosed: Final[Callable[[], object]] = _scopes.get
+may_be_enclosed: Final[Callable[[], object]] = _blocks.get
 """Returns a false value if no transaction encloses the caller. It runs no Python code, so hot paths call it first."""
 
 on_next_entry: Final[dict[int, Callable[[], None]]] = {}
 """Functions to call once, when any context next enters a scope, by the ids of their owners.
 
-A consumer group delivers records without running Python code. This tells it when it has to start checking them.
+Groups and readers deliver records without running Python code. This tells them when to start checking them.
 """
 
 
@@ -49,10 +58,11 @@ class Backend(Protocol):
 class Scope:
     """The code that one transaction encloses: the contexts that have entered this object, and their copies.
 
-    `append_many` is atomic too. The scope of its iterables has no transaction, and restricts only groups.
+    Two kinds of scope have no transaction. That of the iterables of `append_many`, which is atomic too, restricts only
+    groups. That of a task has `task_reads`, and restricts nothing.
     """
 
-    __slots__ = ("_forks", "async_transaction", "backend", "transaction")
+    __slots__ = ("_forks", "async_transaction", "backend", "generator", "task_reads", "transaction", "within")
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
@@ -60,6 +70,12 @@ class Scope:
         """The blocking `Transaction`. None until it begins, and once the scope has ended."""
         self.async_transaction: Any = None
         """The `aio.Transaction` that wraps it, if there is one."""
+        self.task_reads: Any = None
+        """The `own_writes.TaskReads` of a task that takes a context."""
+        self.generator: FrameType | None = None
+        """The generator that has the `with` statement, if any."""
+        self.within: Sequence[Block] = ()
+        """The blocks of generators that were running when this one was entered."""
         self._forks: int | None = None
         """Identifies the process in which the scope has begun. None before that, and once it has ended."""
 
@@ -72,22 +88,117 @@ class Scope:
         """Return whether the scope has begun and not ended. A forked child is outside its parent's scopes."""
         return self._forks == lifecycle.forks
 
-    def enter(self) -> None:
-        """Enclose the current context."""
-        _scopes.set((*_active_scopes(), self))
-
-        while on_next_entry:
-            with suppress(KeyError):  # Another thread may have taken the last function.
-                _, notify = on_next_entry.popitem()
-                notify()
+    def enter(self, caller: FrameType | None = None) -> None:
+        """Enclose the current context. `caller` is the frame that has called `__enter__`."""
+        self.within = generators.running_blocks()
+        if generator := generators.owner_of(caller):
+            self.generator = generator
+            generators.add(generator, self)
+        _blocks.set((*_context_blocks(), self))
+        _announce_entry()
 
     def end(self) -> None:
         """Enclose nothing from now on, in any context. Repeating this is harmless."""
         self._forks = None
         self.transaction = None
         self.async_transaction = None
-        if _scopes.get():
-            _scopes.set(_active_scopes())
+        self.task_reads = None
+        if generator := self.generator:
+            generators.remove(generator, self)
+            self.generator = None
+        if _blocks.get():
+            _set_context_blocks(_context_blocks())
+
+
+class Suspension:
+    """A block that runs outside the enclosing scopes of one store, or outside those of all stores."""
+
+    __slots__ = ("_generator", "_is_autocommit", "backend", "within")
+
+    def __init__(self, backend: Backend | None, *, is_autocommit: bool) -> None:
+        self.backend = backend
+        self.within: Sequence[Block] = ()
+        self._is_autocommit = is_autocommit
+        """Whether this is the program's block. kafkalite's own never stay open in a suspended generator."""
+        self._generator: FrameType | None = None
+
+    def __enter__(self) -> None:
+        if self._is_autocommit:
+            self._generator = generators.owner_of(sys._getframe(1))
+        if self._generator is not None:
+            generators.add(self._generator, self)
+        elif may_be_enclosed():
+            self.within = generators.running_blocks()
+            _blocks.set((*_context_blocks(), self))
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        if self._generator is not None:
+            generators.remove(self._generator, self)
+            self._generator = None
+        if may_be_enclosed():
+            _set_context_blocks(tuple(block for block in _context_blocks() if block is not self))
+            _announce_entry()
+
+    def is_active(self) -> bool:
+        """Return True: a task that the block has started stays outside the scopes, even after the block's end."""
+        return True
+
+    def hides(self, scope: Scope) -> bool:
+        """Return whether this suspends an outer scope."""
+        return self.backend is None or is_same_store(scope.backend, self.backend)
+
+
+Block = Scope | Suspension
+
+
+def suspended() -> Suspension:
+    """Run a block of kafkalite's own, or a callback, outside all enclosing transactions."""
+    return Suspension(None, is_autocommit=False)
+
+
+def _announce_entry() -> None:
+    while on_next_entry:
+        with suppress(KeyError):  # Another thread may have taken the last function.
+            _, notify = on_next_entry.popitem()
+            notify()
+
+
+def _context_blocks() -> tuple[Block, ...]:
+    blocks = _blocks.get()
+    if blocks is generators.open_blocks:
+        return ()
+    return tuple(block for block in blocks if block.is_active())
+
+
+def _set_context_blocks(blocks: tuple[Block, ...]) -> None:
+    _blocks.set(blocks or generators.open_blocks)
+
+
+def _enclosing_blocks() -> Sequence[Block]:
+    """Return the blocks of the context and of the running generators, outermost first."""
+    running_blocks = generators.running_blocks()
+    if not running_blocks:
+        return _context_blocks()
+
+    # A generator's block is inside those of whoever has resumed it, and outside those that its code has entered since.
+    blocks = [block for block in _context_blocks() if block not in running_blocks]
+    for running_block in running_blocks:
+        if running_block.is_active():
+            inner_indexes = [index for index, block in enumerate(blocks) if running_block in block.within]
+            blocks.insert(min(inner_indexes, default=len(blocks)), running_block)
+    return blocks
+
+
+def _enclosing_scopes() -> list[Scope]:
+    """Return the scopes that enclose the caller and are not suspended, outermost first."""
+    scopes: list[Scope] = []
+    if may_be_enclosed():
+        for block in _enclosing_blocks():
+            if isinstance(block, Scope):
+                scopes.append(block)
+            else:
+                scopes = [scope for scope in scopes if not block.hides(scope)]
+    return scopes
 
 
 @contextmanager
@@ -102,15 +213,33 @@ def reading_iterables(backend: Backend) -> Iterator[None]:
         scope.end()
 
 
-def _active_scopes() -> tuple[Scope, ...]:
-    return tuple(filter(Scope.is_active, _scopes.get()))
+def scope_of(backend: Backend, *, or_task: bool = False) -> Scope | None:
+    """Return the scope of the transaction on this store that encloses the caller, or optionally that of a task."""
+    innermost = None
+    for scope in _enclosing_scopes():
+        is_wanted = scope.transaction is not None or (or_task and scope.task_reads is not None)
+        if is_wanted and is_same_store(scope.backend, backend):
+            if innermost is not None and innermost.transaction is not None:
+                _refuse_suspended_generator(scope)
+            innermost = scope
+    return innermost
 
 
-def scope_of(backend: Backend) -> Scope | None:
-    """Return the scope of the transaction on this store that encloses the caller, if there is one."""
-    for scope in _scopes.get():
-        if scope.transaction is not None and scope.is_active() and is_same_store(scope.backend, backend):
-            return scope
+def _refuse_suspended_generator(inner_scope: Scope) -> None:
+    """Raise `TransactionStateError` if the caller could belong to either of two transactions."""
+    if inner_scope.generator is not None and inner_scope not in generators.running_blocks():
+        raise TransactionStateError(
+            f"the generator {inner_scope.generator.f_code.co_name}() has a transaction of its own open inside another "
+            "one, so it is unclear to which of them this call belongs: end the generator's transaction before it "
+            "yields, or use the methods of the transaction that you mean"
+        )
+
+
+def task_reads_of(backend: Backend) -> Any:
+    """Return the `TaskReads` of the caller's task on this store, if any, even inside `autocommit`."""
+    for block in reversed(_context_blocks()):
+        if isinstance(block, Scope) and block.task_reads is not None and is_same_store(block.backend, backend):
+            return block.task_reads
     return None
 
 
@@ -122,24 +251,13 @@ def is_same_store(first: Backend, second: Backend) -> bool:
     return first.is_remote and second.is_remote and first.admin.cluster_id() == second.admin.cluster_id()
 
 
-@contextmanager
-def suspended(backend: Backend | None = None) -> Iterator[None]:
-    """Run a block outside the enclosing transaction of one store, or outside those of all stores."""
-    suspended_scopes = []
-    other_scopes = []
-    for scope in _active_scopes():
-        if backend is None or is_same_store(scope.backend, backend):
-            suspended_scopes.append(scope)
-        else:
-            other_scopes.append(scope)
-
-    try:
-        _scopes.set(tuple(other_scopes))
-        yield
-    finally:
-        for scope in suspended_scopes:
-            if scope.is_active():
-                scope.enter()
+def refuse_read(backend: Backend, read: str) -> None:
+    """Raise `TransactionStateError` if a transaction of this store encloses a read that no commit can check."""
+    if may_be_enclosed() and scope_of(backend) is not None:
+        raise TransactionStateError(
+            f"the open transaction on {backend.location} cannot check at its commit that {read} is still the same: "
+            f"use get(), or read() up to the end. {UNCHECKED_READ}"
+        )
 
 
 def refuse_write(backend: Backend, call: str, advice: str = AFTER_THE_TRANSACTION) -> None:
@@ -153,8 +271,8 @@ def refuse_write(backend: Backend, call: str, advice: str = AFTER_THE_TRANSACTIO
 
 def refuse_progress_in_iterable(group_id: str) -> None:
     """Raise `TransactionStateError` if `append_many` is reading the calling iterable."""
-    for scope in _scopes.get():
-        if scope.transaction is None and scope.is_active():
+    for scope in _enclosing_scopes():
+        if scope.transaction is None and scope.task_reads is None and scope.is_active():
             raise TransactionStateError(
                 f"group {group_id!r} cannot confirm records inside the iterable of append_many(), which stores nothing "
                 "before its end, so a failure would lose them: use producer.send_many(), or call append_many() for "

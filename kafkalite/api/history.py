@@ -1,10 +1,10 @@
 """The reader of one key, for topics with a key index: a backend returns the key's records page by page."""
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TypeVar
 
-from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Reader, Source
+from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Source
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError
 from kafkalite.system import lifecycle
 
@@ -52,30 +52,10 @@ class KeyReader:
                 raise StopIteration
             self._fetch_page(partition, start, end)
 
-        return _take_first(self._pending, decode)
+        return take_first(self._pending, decode)
 
 
-class TransactionKeyReader:
-    """A `Reader` of a key inside a transaction: its stored records, and then those that the transaction has sent."""
-
-    def __init__(self, stored_reader: Reader, sent_records: Iterable[Fetched]) -> None:
-        self._stored_reader: Reader | None = stored_reader
-        self._sent_records = deque(sent_records)
-
-    def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
-        """Return the next records, passed through `decode`. Raises StopIteration after the last one."""
-        if self._stored_reader is not None:
-            try:
-                return self._stored_reader.take(decode, timeout)
-            except StopIteration:
-                self._stored_reader = None
-
-        if not self._sent_records:
-            raise StopIteration
-        return _take_first(self._sent_records, decode)
-
-
-def _take_first(pending: deque[Fetched], decode: Callable[[Fetched], T]) -> T:
+def take_first(pending: deque[Fetched], decode: Callable[[Fetched], T]) -> T:
     """Remove and decode the first records. After a decoding error, they are gone too. After Ctrl-C, they remain."""
     try:
         decoded = decode(pending[0])

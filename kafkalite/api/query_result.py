@@ -6,12 +6,13 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, cast, overload
 
+from kafkalite.api import enclosing
 from kafkalite.api.display import Preview
+from kafkalite.backend.protocols import Backend
 from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.log import plural
-from kafkalite.system.access import FileAccess
 
 if TYPE_CHECKING:
     from types import GeneratorType
@@ -187,8 +188,8 @@ class QueryResult(Iterator[Row]):
 
     __reduce__ = refuse_pickling("QueryResult")
 
-    def __init__(self, source: RowSource, store_access: Callable[[], FileAccess | None]) -> None:
-        self._store_access = store_access
+    def __init__(self, source: RowSource, backend: Backend) -> None:
+        self._backend = backend
         self.is_endless = source.is_endless
         self.may_retract = source.may_retract
         self._source = source
@@ -200,7 +201,8 @@ class QueryResult(Iterator[Row]):
 
         For a query with `*`, the names depend on the records, so this starts the query and may raise `QueryError`.
         """
-        return tuple(self._source.columns)
+        with enclosing.suspended():
+            return tuple(self._source.columns)
 
     @property
     def warnings(self) -> list[str]:
@@ -208,6 +210,8 @@ class QueryResult(Iterator[Row]):
         return list(self._source.warnings)
 
     def __next__(self) -> Row:
+        if enclosing.may_be_enclosed():
+            refuse_query(self._backend)
         return next(self._rows)
 
     def __repr__(self) -> str:
@@ -221,6 +225,7 @@ class QueryResult(Iterator[Row]):
         if self.is_endless:
             return Preview(self.columns, (), "(a streaming query: iterate over it for its rows)")
         try:
+            refuse_query(self._backend)
             rows = list(islice(self._source.rows(), SHOWN_ROWS + 1))
         except KafkaliteError as error:
             return Preview((), (), f"<QueryResult: {error!r}>")
@@ -249,6 +254,7 @@ class QueryResult(Iterator[Row]):
             QueryError: DuckDB cannot finish the query.
             UnsupportedError: The query has EMIT CHANGES.
         """
+        refuse_query(self._backend)
         return self._source.table("arrow")
 
     def df(self) -> "pd.DataFrame":
@@ -299,7 +305,7 @@ class QueryResult(Iterator[Row]):
         from kafkalite.api.export.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
 
         self._check_exportable()
-        with replacing(path, self._store_access()) as file:
+        with replacing(path, self._backend.file_access()) as file:
             # Read the types only after running the query, which may widen them.
             table = self._source.table("arrow")
             return write_parquet(file, table, self._source.types)
@@ -324,13 +330,14 @@ class QueryResult(Iterator[Row]):
         from kafkalite.api.export.files import replacing, write_csv  # noqa: PLC0415  (slow to import)
 
         self._check_exportable()
-        with replacing(path, self._store_access()) as file:
+        with replacing(path, self._backend.file_access()) as file:
             rows = self._source.rows()
             # The columns are final only after the first row has been read.
             first_rows = list(islice(rows, 1))
             return write_csv(file, self._source.columns, chain(first_rows, rows))
 
     def _check_exportable(self) -> None:
+        refuse_query(self._backend)
         if self.is_endless:
             raise UnsupportedError(
                 "a query with EMIT does not end, so it cannot be exported: remove the EMIT clause to export the "
@@ -339,11 +346,17 @@ class QueryResult(Iterator[Row]):
 
     def _data_frame(self, method: str, package: TableFormat) -> Any:
         """Return the result as a DataFrame of `package`. `method` is the caller's name, for the error message."""
+        refuse_query(self._backend)
         try:
             return self._source.table(package)
         except ModuleNotFoundError as error:
             # The original error may name only a dependency of the package, such as numpy.
             raise UnsupportedError(f"{method}() needs {package}: pip install {package}") from error
+
+
+def refuse_query(backend: Backend) -> None:
+    """Raise `TransactionStateError` if a transaction of this store encloses the caller."""
+    enclosing.refuse_read(backend, "the result of an SQL query")
 
 
 def _named_rows(source: RowSource) -> Iterator[Row]:

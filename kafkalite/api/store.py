@@ -20,15 +20,16 @@ from kafkalite import config as config_table
 from kafkalite.api import enclosing
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
+from kafkalite.api.checked_reads import CheckedRuns, Extent, OpenRead, resolve_scan
 from kafkalite.api.following import Follower
 from kafkalite.api.handle import Handle, finish_sends, producer_defaults
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
-from kafkalite.api.query_result import QueryResult
+from kafkalite.api.query_result import QueryResult, refuse_query
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.callbacks import is_in_producer_callback
-from kafkalite.backend.protocols import Backend, Reader, RemoteAccess, ShareConfig
+from kafkalite.backend.protocols import Backend, RemoteAccess, ShareConfig
 from kafkalite.backend.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
 from kafkalite.errors import ConfigError, TopicSettingsError, UnknownTopicError, UnsupportedError, noted_on
@@ -257,6 +258,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             UnknownTopicError: A topic does not exist.
             OffsetOutOfRangeError: `start` is outside a partition's offsets.
             ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
+            TransactionStateError: Inside a transaction, `until` is `None`, or the read would miss what that has sent.
         """
         self._handle.check_open()
         if isinstance(topics, str | bytes | Topic):
@@ -264,23 +266,27 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         handles = [self._own_topic(topic) for topic in topics]
         self._store_sends(handles, until)
-        reader = self._reader(handles, start, until)
+        read = self._open_read(handles, start, until)
         if until is None:
-            reader = Follower(reader, self._backend, [topic.name for topic in handles])
-        return Batches[Any, Any](reader, self).records()
+            read = read._replace(reader=Follower(read.reader, self._backend, [topic.name for topic in handles]))
+        return Batches[Any, Any](CheckedRuns(self._backend, read), self).records()
 
     def _store_sends(self, topics: Sequence[str | Topic[Any, Any]], until: Until) -> None:
         for topic in topics:
             self._own_topic(topic)._store_sends(until=until)
 
-    def _reader(
+    def _open_read(
         self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until, wait: Wait | None = None
-    ) -> Reader:
+    ) -> OpenRead:
         """Open the reader for the arguments of `read`. asyncio passes its own `wait`, which does not sleep."""
-        sources = [
-            self._own_topic(topic)._source(partition=None, key=None, start=start, until=until) for topic in topics
-        ]
-        return open_reader(self._backend, sources, until, wait)
+        self._handle.check_open()
+        sources = []
+        extents: list[Extent] = []
+        for topic in topics:
+            source, topic_extents = resolve_scan(self._own_topic(topic), None, None, start, until)
+            sources.append(source)
+            extents += topic_extents
+        return OpenRead(open_reader(self._backend, sources, until, wait), extents)
 
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
         """Return an existing topic of this store, given a handle or a name. With a name, keys and values are bytes."""
@@ -332,8 +338,10 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's, or the query would
                 write another format than its target records.
             UnsupportedError: The `sql` extra is missing, or the statement is not supported.
+            TransactionStateError: The call, or the use of its result, is inside a transaction of this store.
         """
         self._handle.check_open()
+        refuse_query(self._backend)
         try:
             from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
@@ -343,9 +351,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         if isinstance(parameters, list):
             parameters = tuple(parameters)
         parameters = plain_parts(parameters)
-        # A query reads a snapshot, and defining one is like creating a topic.
+        # In a task, the query's own lookups must not become preconditions.
         with enclosing.suspended():
-            return QueryResult(run(self, query, parameters, topics), self._backend.file_access)
+            return QueryResult(run(self, query, parameters, topics), self._backend)
 
     # Producers
 
@@ -376,9 +384,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         Inside its block, write with `Transaction.send`. A call that would bypass the transaction, such as
         `Topic.append`, raises `TransactionStateError` unless it is inside `autocommit`.
 
-        A transaction takes no lock. Only its reads by key, which require `key_index=True`, are checked at the commit:
-        if another writer has changed such a key, it raises `OffsetConflictError`. A scan without a key is a snapshot
-        of what is stored, and is not checked.
+        A transaction takes no lock. Its commit raises `OffsetConflictError` if another writer has changed a key that
+        the block has read, or has appended to a partition that it has scanned. A read that cannot be checked, such as
+        SQL, is refused unless it is inside `autocommit`.
 
         Args:
             group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
@@ -401,13 +409,16 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     def autocommit(self) -> contextlib.AbstractContextManager[None]:
         """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
 
-        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Lookups see only what
+        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Reads see only what
         is stored, and add no precondition. Outside a transaction, the block changes nothing.
+
+        In a generator, the block covers neither the generator's caller nor the asyncio tasks that it starts. A
+        `contextlib.contextmanager` does open it for its caller.
 
         Returns:
             A context manager for one `with` block.
         """
-        return enclosing.suspended(self._backend)
+        return enclosing.Suspension(self._backend, is_autocommit=True)
 
     # Groups
 

@@ -39,7 +39,8 @@ class SchemaLog:
         """
         with contextlib.ExitStack() as stack:
             for attempt in range(MAX_ATTEMPTS):
-                with self._read_lock:
+                # A serde may look up or register its schema while it serializes a record for a transaction.
+                with self._read_lock, self._store.autocommit():
                     self._catch_up()
                     topic = self._topic
                     end = self._subjects.end
@@ -57,7 +58,6 @@ class SchemaLog:
                 keys, values = zip(*changes, strict=True)
                 self._pending_offset = end
                 is_appended = False
-                # A serde may register its schema while it serializes a record for a transaction.
                 with self._store.autocommit(), contextlib.suppress(OffsetConflictError):
                     topic.append_many(values, keys=keys, expected_end_offset=end)
                     is_appended = True

@@ -3,6 +3,7 @@
 Modules:
 
     interrupts        tells the exception of a signal handler from a failure
+    generators        the `with` blocks that are open in generators
     log               the logger, and the limits on repeated lines
 
     interpreter       starts other Python processes

@@ -52,7 +52,7 @@ class StoredRecords:
         """Read the last record of each key. If `key` is given, the others may be left out."""
         topic = self._topic
         if key is not None and self._state is None and not repeatable:
-            # A query's result must not depend on whether its plan has a lookup or a scan.
+            # In a task, a query's result must not depend on whether its plan has a lookup or a scan.
             with enclosing.suspended():
                 records = [topic.raw.get(key, partition=number) for number in self._ranges]
             yield from from_records(filter(None, records))

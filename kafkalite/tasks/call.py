@@ -4,7 +4,7 @@ import asyncio
 import os
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -36,6 +36,8 @@ class Call(NamedTuple):
     backoff: Backoff | None
     """With None, only `RetryAfter` causes a retry."""
     timeout: float | None
+    takes_context: bool = False
+    """Whether the task can use `context.transaction`."""
 
     def max_attempts(self, failure: AttemptFailure) -> int:
         """Return how many attempts a task has that fails in this way."""
@@ -50,7 +52,7 @@ class Call(NamedTuple):
 
     def run(self, context: TaskContext) -> object:
         """Return the function's value, or raise its exception. In a worker, a timeout raises `Overdue`."""
-        with cancelable():
+        with cancelable(), context._reading() if self.takes_context else nullcontext():
             with time_limit(self.timeout):
                 value = _evaluated(self.function(context))
             if not isinstance(value, Awaitable):

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from kafkalite import Backoff, Defer, KafkaliteError, OffsetConflictError, ShareRecord, Transaction, errors
 from kafkalite.api import interception
-from kafkalite.api.framework import refuse_inside_transaction
+from kafkalite.api.framework import finish_task_reads, refuse_inside_transaction
 from kafkalite.api.interception import AttemptInfo, Interception
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -400,6 +400,7 @@ class Runner:
             if tx is None:
                 self._save(task, final)
             else:
+                finish_task_reads(tx)
                 self.tasks.save_in(tx, task, final)
                 _retry_during_outage(final, tx.commit, (errors.TransientError,))
                 self.tasks.clean_up_after(final)

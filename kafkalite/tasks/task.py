@@ -229,6 +229,7 @@ class Task(Generic[P, R], metaclass=AnswersHabits):
             retries=self._options.get("retries", DEFAULT_REQUESTED_RETRIES),
             backoff=self._backoff if "retries" in self._options else None,
             timeout=self._options.get("timeout"),
+            takes_context=self._takes_context,
         )
 
     def _encode_result(self, value: object) -> bytes:

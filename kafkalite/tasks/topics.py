@@ -21,8 +21,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from kafkalite import Record, Store, Topic, Transaction
-from kafkalite.api.framework import may_be_enclosed
-from kafkalite.api.topic import without_interceptors
+from kafkalite.api.topic import with_unchecked_reads, without_interceptors
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
 from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
@@ -88,8 +87,7 @@ class TaskTopics:
                 f"{self.store.location} lacks: keep the tasks in a file or on a kafkalite server, or use a consumer "
                 "group's worker pool"
             ) from error
-        # Interceptors see a task once, in `new_state`, and not each of its records.
-        return without_interceptors(topic)
+        return _hidden(topic)
 
     # Settings
 
@@ -111,10 +109,7 @@ class TaskTopics:
         """Look up a key in one of these topics. It goes through a transaction only if that is passed."""
         if tx is not None:
             return tx.get(topic, key, partition=0)
-        if not may_be_enclosed():  # `autocommit` costs more than the lookup.
-            return topic.get(key, partition=0)
-        with self.store.autocommit():
-            return topic.get(key, partition=0)
+        return topic.get(key, partition=0)
 
     # Queues
 
@@ -143,7 +138,7 @@ class TaskTopics:
 
     def existing_queues(self) -> list[Topic[bytes, Any]]:
         """Open the topics of all queues in the store."""
-        return [without_interceptors(self.store.topic(name, create=False)) for name in self.existing_queue_topics()]
+        return [_hidden(self.store.topic(name, create=False)) for name in self.existing_queue_topics()]
 
     # States
 
@@ -224,6 +219,14 @@ class TaskTopics:
     def delete_entry(self, tx: Transaction, key: tuple[str, ...]) -> None:
         """Delete a bookkeeping entry."""
         tx.send(self.keys, None, key=encode(key), partition=0)
+
+
+def _hidden(topic: Topic[bytes, Any]) -> Topic[bytes, Any]:
+    """Hide a handle's reads from the program's transactions, and its records from interceptors.
+
+    Interceptors see a task once, in `new_state`.
+    """
+    return with_unchecked_reads(without_interceptors(topic))
 
 
 def prefixes(store: Store) -> list[str]:

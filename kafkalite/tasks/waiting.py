@@ -76,8 +76,7 @@ class Waiters:
         key = key_of(task.state.id)
 
         async def has_changed() -> bool:
-            with self._topics.store.autocommit():
-                record = await states.get(key, partition=STATES_PARTITION)
+            record = await states.get(key, partition=STATES_PARTITION)
             return _has_changed(task, record)
 
         with self._borrow_watch() as watch, suppress(OffsetOutOfRangeError):  # See `wait` for this error.

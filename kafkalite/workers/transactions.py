@@ -45,20 +45,28 @@ class AttemptTransaction:
         transaction = self._transaction
         # This runs for each record, so it calls no other method.
         is_open = transaction._phase is TransactionPhase.OPEN
-        return is_open and transaction._batches.bytes < MAX_BYTES and not transaction._expectations
+        is_shareable = not transaction._expectations and not transaction._scans
+        return is_open and is_shareable and transaction._batches.bytes < MAX_BYTES
 
     def has_expected_offsets(self) -> bool:
-        """Return whether the handler has passed `expected_key_offset`, which ignores the transaction's own records."""
-        return bool(self._transaction._expectations)
+        """Return whether the handler has scanned or passed `expected_key_offset`, which both ignore what was sent."""
+        return bool(self._transaction._expectations or self._transaction._scans)
 
     def lookup_ms(self) -> int:
         """Return how long the handler has waited for the metadata of topics. Each transaction asks for it again."""
         return self._transaction._lookup_ms
 
     def has_outdated_reads(self) -> bool:
-        """Return whether a key that the handler has read is known to have changed. The transaction may have ended."""
+        """Return whether anything that the handler has read is known to have changed. The transaction may be over."""
         try:
-            return self._transaction._is_any_view_outdated()
+            return self._transaction._is_any_view_outdated() or self.has_outdated_scans()
+        except KafkaliteError:
+            return False
+
+    def has_outdated_scans(self) -> bool:
+        """Like `has_outdated_reads`, for scans alone."""
+        try:
+            return self._transaction._is_any_scan_outdated()
         except KafkaliteError:
             return False
 

@@ -13,6 +13,7 @@ Modules:
 
     transaction_batches  the records of a transaction, and the limit on their size
     topic_view           a topic as one transaction sees it
+    scans                the ends of the partitions that a transaction has scanned
 
     unstored_sends  keeps groups from passing an unstored send
     send_owners     which attempt has sent a record

@@ -130,6 +130,12 @@ class TransactionBatches:
                     total += len(batch.rows) // ROW
         return total
 
+    def appends_to(self, topic: TopicState) -> bool:
+        """Return whether the commit will append a record to a topic."""
+        return any(
+            batch.topic is topic and not batch.is_scheduled and (batch.count or batch.rows) for batch, _, _ in self.all
+        )
+
     def view(self, backend: Backend, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
         batches = [batch for batch, _, _ in self.all if batch.topic is topic]

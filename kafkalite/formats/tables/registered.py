@@ -22,7 +22,7 @@ from kafkalite.errors import (
     UnsupportedError,
 )
 from kafkalite.formats import decoded
-from kafkalite.formats.tables.readers import RawBatch, StoreReader, offset_ranges
+from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, StoreReader, offset_ranges
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.extras import Extra
 
@@ -176,7 +176,8 @@ class Schemas:
         start = max(offsets.start, self._end)
         batches: Iterable[RawBatch] = ()
         if start < offsets.stop:
-            batches = topic.batches(0, start=start, until="end")
+            # An explicit end keeps this from becoming a precondition of the program's transaction.
+            batches = topic.batches(0, start=start, until=MAX_OFFSET)
         for batch in batches:
             for key, value in zip(batch.keys, batch.values, strict=True):
                 is_schema = (decoded.entry(TOPIC, key, key, dict) or {}).get("keytype") == "SCHEMA"

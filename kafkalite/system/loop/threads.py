@@ -19,11 +19,12 @@ A server has more pools, so that no kind of request can occupy the threads of an
 import operator
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import Context, copy_context
+from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kafkalite.errors import ClosedError
+from kafkalite.runtime.generators import copy_context_with_blocks
 from kafkalite.system.background import BackgroundThread
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ class DedicatedThread:
 
 def in_this_context(work: Callable[[], T]) -> Callable[[], T]:
     """Return `work` for another thread, with the caller's context variables. An interceptor finds its span in those."""
-    return partial(copy_context().run, work)
+    return partial(copy_context_with_blocks().run, work)
 
 
 async def outcome(thread_future: "Future[T]") -> T:

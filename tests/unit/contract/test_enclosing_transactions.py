@@ -176,20 +176,6 @@ def test_a_read_by_key_that_the_commit_cannot_check_is_refused(store: Store, req
     assert values(events.read(key="a")) == [1, 2]
 
 
-@everywhere
-def test_scans_and_followers_need_no_key_index(store: Store) -> None:
-    events = store.topic("events", key=str, value=int)
-    events.append(1, key="a")
-
-    with store.transaction() as tx:
-        tx.send(events, 2, key="a")
-
-        assert values(events.read()) == [1]
-        assert values(events.tail()) == [1]
-        assert values(events.read(key="a", until=1)) == [1]
-        assert next(events.read(key="a", until=None)).value == 1
-
-
 @on_kafkalite
 def test_a_read_by_key_uses_an_index_that_another_connection_has_built(
     store: Store, target: str, connect: Callable[..., Store]
@@ -229,7 +215,8 @@ def test_a_history_is_the_same_before_and_after_the_commit(store: Store) -> None
         tx.send_many(events, [None, 9, 4], keys=["a", "b", "a"])
         tx.send(events, 9, key="a", delay=3600)
         inside = histories()
-        scan = values(events.read())
+        with store.autocommit():
+            scan = values(events.read())
 
     assert inside == histories()
     assert inside[0] == [1, 2, 3, None, 4]

@@ -179,7 +179,7 @@ def test_the_status_of_a_task_is_not_read_through_a_transaction(store: Store, ap
     assert statuses == ["READY", "SUCCESSFUL"]
 
 
-def test_the_transaction_of_a_task_encloses_nothing(app: Tasks) -> None:
+def test_a_task_may_write_directly(app: Tasks) -> None:
     log = app.store.topic("log", value=str)
 
     @app.task(takes_context=True)
