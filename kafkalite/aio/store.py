@@ -259,10 +259,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         open_read = partial(self._sync._open_read, handles, start, until, nothing_yet)
         names = [topic if isinstance(topic, str) else topic.name for topic in handles]
         store_sends = partial(self._sync._store_sends, handles, until)
-        open_read, in_thread = after_sends(self._context, names, start, store_sends, open_read)
-        return CheckedIterator(
-            RecordIterator, self, open_read, in_thread=in_thread, followed=names if until is None else ()
-        )
+        open_after_sends, in_thread = after_sends(self._context, names, start, store_sends, open_read)
+        followed = names if until is None else []
+        return CheckedIterator(RecordIterator, self, open_after_sends, in_thread=in_thread, followed=followed)
 
     async def sql(
         self,

@@ -1,6 +1,6 @@
 """Makes a read count in the transaction that consumes its records, wherever its iterator was created.
 
-Opening a reader fixes what it will return. So each reader comes with *extents*, which say what that depends on. The
+Opening a reader fixes what it will return. So each reader comes with extents, which say what that depends on. The
 first time that a transaction encloses a request for records, they become its preconditions.
 
     the read                          its extent         the commit checks

@@ -45,7 +45,7 @@ class OwnWrites:
         if keys is None:
             self.unchecked_keys.update(self.counts)
         else:
-            self.counts.update([key for key in keys if key in self.counts])
+            self.counts.update([key for key in keys if key is not None and key in self.counts])
 
 
 class TaskReads:

@@ -29,7 +29,7 @@ def test_a_call_that_scans_gets_a_transaction_of_its_own(store: kafkalite.Store)
     store.topic("jobs").append_many([b""] * 9)
     output = store.topic("out")
 
-    store.consumer_group("g", "jobs").run(scan_every_third, transactional=True, until="end", max_attempts=1)
+    store.consumer_group("g", "jobs").run(scan_every_third, transactional=True, until="end", retries=0)
 
     assert [int(record.value or b"") for record in output.read()] == list(range(9))
 
@@ -40,7 +40,7 @@ def test_ten_conflicts_of_a_scan_use_an_attempt(store: kafkalite.Store) -> None:
     busy = store.topic("busy")
 
     group = store.consumer_group("g", "jobs", on_error="skip")
-    group.run(scan_busy_topic, transactional=True, until="end", max_attempts=1)
+    group.run(scan_busy_topic, transactional=True, until="end", retries=0)
 
     assert busy.end_offsets() == {0: 10}
     assert list(output.read()) == []

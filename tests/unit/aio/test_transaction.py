@@ -34,7 +34,8 @@ async def test_records_become_visible_together_on_exit(path: Path) -> None:
             many = await tx.send_many("two", [b"a", b"b"])
             assert repr(tx) == "<aio.Transaction that is open>"
             assert not sent.done()
-            assert await values(first_topic) == await values(second_topic) == []
+            with store.autocommit():
+                assert await values(first_topic) == await values(second_topic) == []
         assert sent.result()[:3] == ("one", 0, 0)
         assert many.result() == {0: range(2)}
         assert await values(first_topic) == [1]

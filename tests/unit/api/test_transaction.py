@@ -54,7 +54,8 @@ def test_records_of_several_topics_become_visible_with_one_commit(store: Store) 
     with store.producer() as producer, producer.transaction() as tx:
         sent = [tx.send(a, b"%d" % number, partition=number % 3) for number in range(9)]
         other = tx.send_many(b, ["x", "y"])
-        assert values(store, "a") == values(store, "b") == []
+        with store.autocommit():
+            assert values(store, "a") == values(store, "b") == []
         assert not sent[0].done()
         assert not other.done()
     assert commits(store) == before + 1

@@ -26,8 +26,9 @@ def test_records_appear_together_at_the_end(store: kafkalite.Store) -> None:
             batch_delivery = transaction.send_many(second_topic, ["b", "c"])
 
             assert not delivery.done()
-            assert values(first_topic) == ""
-            assert values(second_topic) == ""
+            with store.autocommit():
+                assert values(first_topic) == ""
+                assert values(second_topic) == ""
             with pytest.raises(TransactionStateError, match="no outcome yet"):
                 delivery.result()
             with pytest.raises(TransactionStateError, match="open"):

@@ -99,7 +99,8 @@ def test_autocommit_in_an_async_generator_does_not_reach_its_caller(store: Store
             async def logged() -> AsyncIterator[object]:
                 async with astore.autocommit():
                     yield await log.append(b"deleted")
-                    yield await log.delete_records({0: 1})
+                    await log.delete_records({0: 1})
+                    yield None
 
             async for _ in logged():
                 with pytest.raises(TransactionStateError):
