@@ -386,8 +386,8 @@ class InvalidRecordStateError(ConflictError):
 
     code = 121
     fix = (
-        "The record was already acknowledged, or its lock expired and it can be delivered again. Increase "
-        "acquire_timeout_ms=, or fetch fewer records."
+        "The record was already acknowledged, or its lock expired and it can be delivered again. Increase or "
+        "omit acquire_timeout_ms=, or on Apache Kafka increase the group's share.record.lock.duration.ms."
     )
 
 

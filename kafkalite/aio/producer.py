@@ -33,8 +33,10 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import producer as sync
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.delays import FixedDueTime, due_time
-from kafkalite.api.writing.delivery import Delivery, Failure, PendingBatch
+from kafkalite.api.writing.delivery import Delivery, Failed, PendingBatch
+from kafkalite.api.writing.producer_order import last_producers, remember_producer, route_of, sends_to_follow
 from kafkalite.api.writing.unstored_sends import RETRY_SECONDS
+from kafkalite.api.writing.write_order import EarlierSends
 from kafkalite.backend import calls
 from kafkalite.backend.encoder import header_tuple
 from kafkalite.config import MIB
@@ -51,7 +53,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 CHUNK_RECORDS: Final = 1_000
-"""Records that `send_many` serializes before other tasks get their turn."""
+"""Records that `send_many` puts into batches, or takes from a generator, before other tasks get their turn."""
 CHUNK_BYTES: Final = MIB
 """The same limit in bytes."""
 
@@ -126,7 +128,7 @@ class _CommitScheduler:
     def _drain_send_queue(self, deadline: Deadline) -> None:
         self.send_queue.drain(deadline)
 
-    def _unreported_refusals(self) -> list[Failure]:
+    def _unreported_refusals(self) -> list[Failed]:
         return self.send_queue.unreported_refusals()
 
     # Committing
@@ -187,7 +189,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
     The tasks of one event loop at a time may share it.
 
     No group of this process stores its progress before the earlier sends are stored, unless `acks` is 0. A send counts
-    from its call, whether or not it is awaited.
+    from its call, whether or not it is awaited. Reads and writes in this process see its earlier sends, and one task's
+    sends to a topic keep their order across producers.
 
     Methods raise `ClosedError` once the producer is closed.
 
@@ -314,7 +317,9 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             handle = handle_of(topic)
             if headers and isinstance(headers, Iterator):
                 headers = header_tuple(headers)  # They are read twice if `buffer_memory` is full.
-            if loop is not None and not self._send_queue.places and self._context.can_read_now():
+            earlier_sends = self._sends_to_follow(handle)
+            is_next = earlier_sends is None and not self._send_queue.places
+            if loop is not None and is_next and self._context.can_read_now():
                 try:
                     delivery = self._sync.send(
                         handle,
@@ -340,6 +345,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             interrupts.reraise()
             return self._refuse(error, topic, key, value)
 
+        call = self._new_call(handle, earlier_sends)
         add = partial(
             self._sync.send,
             raw_handle(handle),
@@ -349,8 +355,28 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             deliver_at=deliver_at,
             **record,
         )
-        call = self._send_queue.add_record(topic, record["key"], record["value"], in_this_context(add))
+        self._send_queue.add_record(call, record["key"], record["value"], in_this_context(add))
         return OptionalWait(self._wait_for_call, call)
+
+    def _sends_to_follow(self, handle: Any) -> EarlierSends | None:
+        """Return the task's unstored sends to a topic through another producer. Without any, this one takes over."""
+        name = getattr(handle, "name", handle)
+        route = route_of(self._context.backend, name)
+        token = self._sync._token
+        if last_producers().get(route) is token:
+            return None
+
+        earlier_sends = sends_to_follow(self._context.backend, name, token, None)
+        if earlier_sends is None:
+            remember_producer(route, token)
+        return earlier_sends
+
+    def _new_call(self, handle: Any, earlier_sends: EarlierSends | None) -> Call:
+        """Return a call for the send queue. The task's later sends queue up after it, so they need not wait again."""
+        call = self._send_queue.new_call(handle, earlier_sends)
+        if earlier_sends is not None:
+            remember_producer(route_of(self._context.backend, call.topic_name), self._sync._token)
+        return call
 
     def _refuse_in_transaction(self, method: str) -> None:
         """Check now, because the transaction may have ended by the time that the send queue sends the records."""
@@ -398,8 +424,12 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
     ) -> Coroutine[Any, Any, OffsetRanges]:
         """Send many records efficiently: batch by batch, not atomically. Await the result to wait for the commits.
 
-        As with `send`, the call itself fixes the order, so this producer's later sends wait for the last record. It
-        takes up to 1,000 records at once. The loop takes the others as `buffer_memory` allows, between other tasks.
+        As with `send`, the call itself fixes the order. If `values` is a list or another collection, the call also
+        serializes all records, however many there are, so you may change or reuse them afterward.
+
+        Of a generator, the call takes up to 1,000 records. The loop takes the others as `buffer_memory` allows, between
+        other tasks. This process's groups store no progress until its end. Later sends, reads and writes wait for at
+        most its first 100,000 records or 100 MiB, and after that for the records that it has produced so far.
 
         Canceling stops the reading of a generator, but a list is sent completely. If this raises or is canceled,
         records from earlier in the iterable may still be committed.
@@ -449,7 +479,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         due: Any = None if due_ms is None else FixedDueTime(due_ms)
         send = partial(self._sync.send_many, raw_handle(handle), partition=partition, delay=due)
-        call = self._send_queue.new_call(topic)
+        call = self._new_call(handle, self._sends_to_follow(handle))
         BulkSend(self._send_queue, call, reader, send).start(self._loop)
         return OptionalWait(self._wait_for_call, call, call.cancel)
 
@@ -533,16 +563,19 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
     async def flush(self, timeout: float | None = None) -> None:
         """Commit all records sent so far, and wait for their outcome.
 
-        Failed records are reported by `send` or `close`, not here. Canceling the task does not stop the commit.
+        It raises what `close` would, and neither a later `flush` nor `close` reports those records again. This
+        process's groups stay held back, unless you await the failed sends. Canceling does not stop the commit.
 
         Args:
             timeout: Seconds to wait. `None` waits forever.
 
         Raises:
+            DeliveryError: Records failed, and the program has not received the error.
             KafkaTimeoutError: Records are still pending after `timeout`. They may be committed later.
         """
         self._check_open()
         check_timeout(timeout)
+        raised_earlier = self._sync._raised_failures()
 
         # The blocking flush applies `timeout` only once it has started. On a connection, earlier sends may occupy the
         # threads for longer than that, so the loop enforces a slightly later timeout of its own.
@@ -552,7 +585,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
 
         try:
             async with asyncio.timeout(loop_timeout) as scope:
-                await self._context.threads.call(lambda: self._sync.flush(timeout))
+                await self._context.threads.call(lambda: self._sync._flush(Deadline(timeout)))
         except TimeoutError:
             interrupts.reraise()
             if scope.expired():
@@ -561,6 +594,13 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
                     "the store is slow"
                 ) from None
             raise
+
+        await self._let_tasks_receive_errors()
+        self._sync._raise_new_failures(raised_earlier)
+
+    async def _let_tasks_receive_errors(self) -> None:
+        if self._send_queue.failures or self._sync._queue.failed:
+            await let_errors_propagate()
 
     async def close(self) -> None:
         """Abort any open transaction, commit pending records and close the producer. Calling it again does nothing.
@@ -594,8 +634,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             self._sync._mark_closed()
             raise
 
-        if self._send_queue.failures or self._sync._queue.failed:
-            await let_errors_propagate()
+        await self._let_tasks_receive_errors()
 
         # This releases the producer's connections, and raises `DeliveryError` for the failures that no task received.
         # Every batch has its outcome. The timeout is 0, so that the loop does not block until the committing thread has

@@ -1,12 +1,16 @@
 """The send queue of an asyncio producer.
 
-A send waits here if `buffer_memory` is full, the index is busy, the store is remote, the caller is another thread, or
-an earlier send is in the send queue. Each call then gets a place, which holds back the groups of this process until its
-records are stored. The batches cannot do that alone, because they may be opened much later.
+A send waits here if `buffer_memory` is full, the index is busy, the store is remote, the caller is another thread, an
+earlier send is in the send queue, or the task's sends through another producer come first. Each call then gets a place,
+which holds back the groups of this process until its records are stored. The batches cannot do that alone, because they
+may be opened much later.
 
 A place has *pieces*: calls of the blocking producer, with serialized records. A thread makes them, place by place, so
 it does not matter if the loop is blocked or has stopped. `send` has one piece. `send_many` adds a piece for each chunk
 of its iterables, whenever the previous one has joined its batches. Its place is open until then.
+
+A generator may be endless, so a long one moves to a new place for each chunk, and lets later calls pass. The groups
+still wait for its end, by way of a `_WholeCall`.
 """
 
 import asyncio
@@ -20,9 +24,10 @@ from typing import Any, Final, NamedTuple
 from kafkalite.aio.serializing import ChunkReader, LazyReader
 from kafkalite.aio.task_sends import SendFailure
 from kafkalite.api import producer as sync
-from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failure
+from kafkalite.api.writing.delivery import NO_OFFSET, Delivery, Failed, Failure
 from kafkalite.api.writing.send_owners import SendOwner, current_owner
-from kafkalite.api.writing.unstored_sends import POLL_SECONDS, RETRY_SECONDS, unstored_sends
+from kafkalite.api.writing.unstored_sends import POLL_SECONDS, RETRY_SECONDS, FailedSend, unstored_sends
+from kafkalite.api.writing.write_order import EarlierSends
 from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, KafkaliteError, KafkaTimeoutError
 from kafkalite.model import Record
@@ -33,7 +38,7 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
 
 MAX_RECORDS_IN_PLACE: Final = 100_000
-"""A generator with more records may be endless. Later sends, direct writes and commits wait only for those taken."""
+"""A generator with more records may be endless. Later sends, reads and direct writes wait only for those taken."""
 MAX_BYTES_IN_PLACE: Final = 100 * MIB
 """The same limit in bytes."""
 MEMORY_POLL_SECONDS: Final = 0.1
@@ -50,6 +55,11 @@ class ProducerFailure(SendFailure):
         self.refused: list[Failure] = []
         """The records that have reached no batch."""
         self.owner: SendOwner | None = None
+        self.is_raised = False
+
+    def failures(self) -> list[Failure]:
+        """Return the refused records. The batches report the others."""
+        return self.refused
 
     def assign_to(self, owner: SendOwner | None) -> None:
         """Leave a finished call's failure to the pool's attempt that has made the call, if any."""
@@ -58,7 +68,7 @@ class ProducerFailure(SendFailure):
             owner.add_async_failure(self)
 
     def mark_reported(self) -> None:
-        """Keep `close` from raising the errors of the batches again."""
+        """Keep `flush` and `close` from raising the errors of the batches again."""
         for delivery in self.deliveries:
             delivery._pending.error_of(delivery._token)
 
@@ -66,7 +76,9 @@ class ProducerFailure(SendFailure):
 class Call:
     """One call of `send` or `send_many`, and its outcome."""
 
-    def __init__(self, topic: object, lock: "threading.RLock") -> None:
+    def __init__(self, topic: object, lock: "threading.RLock", earlier_sends: EarlierSends | None) -> None:
+        self.earlier_sends = earlier_sends
+        """The task's sends through another producer, until they are stored. The call's records must follow them."""
         self.topic_name = str(getattr(topic, "name", topic))
         self.owner = current_owner()
         self._lock = lock
@@ -122,6 +134,8 @@ class Place:
         self.call = call
         self.topic_name = call.topic_name
         self.holds_back_groups = send_queue.producer._waits_for_acks
+        self.producer_token = send_queue.producer._token
+        self.sender: int | None = None
         self.key = key
         self.value = value
         self.is_bulk_send = call.bulk_send is not None
@@ -129,6 +143,8 @@ class Place:
         self.is_queued = True
         self.pieces: list[_Piece] = []
         self.pending_deliveries = 0
+        self.whole_call: _WholeCall | None = None
+        """What holds back the groups for a generator, if this is its newest place. It shares this place's outcome."""
 
     @property
     def cluster_id(self) -> str:
@@ -179,6 +195,34 @@ class Place:
         return Record(self.call.topic_name, -1, NO_OFFSET, -1, self.key, self.value, ())
 
 
+class _WholeCall:
+    """A `Send` for all records of a generator, including those that it has yet to produce. Only groups wait for it."""
+
+    def __init__(self, place: Place) -> None:
+        self.topic_name = place.topic_name
+        self.holds_back_groups = True
+        self.producer_token = place.producer_token
+        self.sender = place.sender
+        self.move_to(place)
+
+    def move_to(self, place: Place) -> None:
+        """Follow the generator to its newest place."""
+        self._place = place
+        place.whole_call = self
+
+    def wait(self, deadline: Deadline) -> KafkaliteError | None:
+        place = self._place
+        bulk_send = place.call.bulk_send
+        if bulk_send is not None and place.is_open and bulk_send.is_taking_here():
+            # The generator itself makes a group commit. That can wait only for the records so far.
+            bulk_send.split_for_groups()
+        return place.wait(deadline)
+
+    def __getattr__(self, name: str) -> Any:
+        """In all other respects, this is its place."""
+        return getattr(self._place, name)
+
+
 class SendQueue:
     """The places of one producer, in order, and its failures. Any thread may use it."""
 
@@ -206,19 +250,18 @@ class SendQueue:
 
     # Queuing
 
-    def new_call(self, topic: object) -> Call:
+    def new_call(self, topic: object, earlier_sends: EarlierSends | None = None) -> Call:
         """Return a call that has no place yet."""
-        return Call(topic, self._lock)
+        return Call(topic, self._lock, earlier_sends)
 
-    def add_record(self, topic: object, key: Any, value: Any, add: Callable[[], Delivery[Any]]) -> Call:
+    def add_record(self, call: Call, key: Any, value: Any, add: Callable[[], Delivery[Any]]) -> None:
         """Queue a call of `send`."""
         with self._lock:
-            place = self.open_place(self.new_call(topic), key, value)
+            place = self.open_place(call, key, value)
             try:
                 self._queue_piece(place, add)
             finally:
                 self.close_place(place)
-        return place.call
 
     def add_invalid(self, topic: object, key: Any, value: Any, error: Exception) -> Call:
         """Register a call that has failed at once. It holds back the groups too, because nothing may ever await it."""
@@ -250,7 +293,7 @@ class SendQueue:
 
     def add_chunk(self, place: Place, add: Callable[[], Delivery[Any]]) -> None:
         """Add a piece of a bulk send. If nothing has to wait, this saves the thread's turn."""
-        is_next = self.places[0] is place and not place.pieces
+        is_next = self.places[0] is place and not place.pieces and place.call.earlier_sends is None
         if is_next and self._can_add() and self.producer._has_memory():
             self._add_to_batches(place, add)
         else:
@@ -276,7 +319,7 @@ class SendQueue:
     def _add_pieces(self) -> None:
         """Add pieces until the first place has none. Runs in the send queue's thread."""
         while place := self._next_place():
-            self._add_to_batches(place, partial(self._add_with_memory, place.pieces[0]))
+            self._add_to_batches(place, partial(self._add_in_turn, place.call, place.pieces[0]))
 
             with self._lock:
                 # The piece is removed only now, so that nothing overtakes it.
@@ -294,7 +337,13 @@ class SendQueue:
             self._is_adding = False
             return None
 
-    def _add_with_memory(self, piece: _Piece) -> Delivery[Any]:
+    def _add_in_turn(self, call: Call, piece: _Piece) -> Delivery[Any]:
+        """Add a piece once the sends that it must follow are stored, and there is memory."""
+        if call.earlier_sends is not None:
+            # The sends that are queued after this one rely on this wait too, so `max_block_ms` would be too short.
+            call.earlier_sends.store(Deadline(self.producer._delivery_timeout))
+            call.earlier_sends = None
+
         while True:
             if not self.producer._has_memory():
                 self._wait_for_memory(piece.deadline)
@@ -381,14 +430,14 @@ class SendQueue:
             failure.owner.async_failures.discard(failure)
         unstored_sends.alert_members()
 
-    def unreported_refusals(self) -> list[Failure]:
-        """Return the refused records that `close` must report, and exempt the received errors of batches from that."""
-        refused: list[Failure] = []
+    def unreported_refusals(self) -> list[Failed]:
+        """Return the failures that `flush` and `close` must report, and exempt the received errors of batches."""
+        refused: list[Failed] = []
         for failure in list(self.failures):
             if failure.is_received():
                 failure.mark_reported()
             else:
-                refused += failure.refused
+                refused.append(failure)
         return refused
 
     def _finish_if_complete(self, place: Place) -> None:
@@ -398,10 +447,15 @@ class SendQueue:
 
         # Groups learn the outcome first: a task that sees it may ask its group for the next record at once.
         call = place.call
+        sends: list[FailedSend] = [place]
+        if place.whole_call is not None:
+            sends.append(place.whole_call)
+
         if call.failure is None:
-            unstored_sends.remove([place])
+            unstored_sends.remove(sends)
         else:
-            unstored_sends.fail(place)
+            for send in sends:
+                unstored_sends.fail(send)
         call.finish_place()
 
     # Waiting, in any thread
@@ -411,22 +465,29 @@ class SendQueue:
 
         Returns the retriable error of a commit, if there is one.
         """
-        self._wait_while_queued(place)
-        if place.is_queued and self.producer._has_memory():
-            return None
+        error = self._advance_in_queue(place, deadline)
+        if place.is_queued:
+            return error
+        return self._commit(deadline)
 
+    def _commit(self, deadline: Deadline) -> KafkaliteError | None:
         self.producer._seal_all()
         error = self.producer._commit(deadline)
         self.on_commit()
         return error
 
-    def _wait_while_queued(self, place: Place) -> None:
+    def _advance_in_queue(self, place: Place, deadline: Deadline) -> KafkaliteError | None:
+        """Work on whatever keeps a place's records from their batches."""
         with self._lock:
             if not place.is_queued:
-                return
+                return None
             first_place = self.places[0]
             bulk_send = first_place.call.bulk_send
+            earlier_sends = first_place.call.earlier_sends
             needs_chunk = not first_place.pieces
+
+        if earlier_sends is not None and (error := earlier_sends.advance(deadline)):
+            return error
 
         if bulk_send is not None and needs_chunk and bulk_send.depends_on_this_thread():
             bulk_send.continue_here()
@@ -436,6 +497,10 @@ class SendQueue:
             # If Python has refused to start the thread, as it does at exit, this does the thread's work.
             self._thread.finish(POLL_SECONDS)
 
+        if place.is_queued and not self.producer._has_memory():
+            return self._commit(deadline)
+        return None
+
     def drain(self, deadline: Deadline) -> None:
         """Wait until the sends that were called so far are in batches, or have failed."""
         with self._lock:
@@ -443,9 +508,7 @@ class SendQueue:
 
         for place in places:
             while place.is_queued:
-                self._wait_while_queued(place)
-                needs_memory = place.is_queued and not self.producer._has_memory()
-                if needs_memory and self.advance(place, deadline) is not None:
+                if self._advance_in_queue(place, deadline) is not None:
                     clock.sleep(min(RETRY_SECONDS, deadline.left()))
                 if place.is_queued and deadline.passed():
                     raise KafkaTimeoutError(
@@ -479,7 +542,26 @@ class BulkSend:
         with self._lock:
             self._call.bulk_send = self
             self._place = self._send_queue.open_place(self._call)
+            if isinstance(self._reader, LazyReader):
+                self._hold_back_groups()
         self._continue()
+
+    def _hold_back_groups(self) -> None:
+        """Have the groups wait for the current place, and for all later ones."""
+        if self._place.holds_back_groups:
+            unstored_sends.hold_back_groups(_WholeCall(self._place))
+
+    def is_taking_here(self) -> bool:
+        """Return whether the caller runs inside the iterables."""
+        return self._taking_thread == threading.get_ident()
+
+    def split_for_groups(self) -> None:
+        """From inside the iterables, let the groups treat the records so far as a call of their own."""
+        self._send_chunk()
+        earlier_place = self._place
+        self._place = self._send_queue.open_place(self._call)
+        self._hold_back_groups()
+        self._send_queue.close_place(earlier_place)
 
     def continue_soon(self) -> None:
         """Have the loop take the next chunk."""
@@ -489,12 +571,12 @@ class BulkSend:
     def depends_on_this_thread(self) -> bool:
         """Return whether the bulk send would stand still while the calling thread waits."""
         if self._taking_thread is not None:
-            return self._taking_thread == threading.get_ident()
+            return self.is_taking_here()
         return self.loop is None or not self.loop.is_running() or self.loop is asyncio._get_running_loop()
 
     def continue_here(self) -> None:
         """Take the next chunk. If the iterables themselves are waiting, move the rest to a new place."""
-        if self._taking_thread != threading.get_ident():
+        if not self.is_taking_here():
             self._continue()
             return
 
@@ -502,9 +584,12 @@ class BulkSend:
         self._move_to_new_place()
 
     def _move_to_new_place(self) -> None:
-        """Let whatever waits for this bulk send follow the records that it has taken so far."""
+        """Let the calls that wait for this bulk send follow the records that it has taken so far."""
         earlier_place = self._place
         self._place = self._send_queue.open_place(self._call)
+        if earlier_place.whole_call is not None:
+            earlier_place.whole_call.move_to(self._place)
+            earlier_place.whole_call = None
         self._send_queue.close_place(earlier_place)
 
     def _continue(self) -> None:

@@ -5,8 +5,9 @@ By then, the program may have changed or reused its objects. The thread sends th
 
 import sys
 import weakref
-from collections.abc import Iterable, Sequence, Sized
-from typing import Any, Final, cast
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence, Sized
+from typing import Any, Final
 
 from kafkalite.api.topic import Topic
 from kafkalite.api.writing import bulk
@@ -67,10 +68,17 @@ def serialize_records(topic: Topic[Any, Any] | str, arguments: dict[str, Any]) -
 def chunk_reader(
     topic: Topic[Any, Any] | str, columns: Sequence[Any], max_records: int, max_bytes: int
 ) -> "ChunkReader":
-    """Return a reader that collects the records of `send_many` in serialized chunks of about this size."""
-    if bulk.has_lazy_column(columns) or not isinstance(columns[0], Sized):
-        return LazyReader(topic, columns, max_records, max_bytes)
-    return ListReader(topic, columns, max_records, max_bytes)
+    """Return a reader that collects the records of `send_many` in serialized chunks of about this size.
+
+    If the values are a collection, this call serializes all records, and raises their errors.
+    """
+    values, *other_columns = columns
+    if not _is_collection(values):
+        return LazyReader(topic, [values, *map(_snapshot, other_columns)], max_records, max_bytes)
+    if bulk.has_lazy_column(columns):
+        # The values limit how much of the lazy columns is read.
+        return ListReader(_chunks_of_reader(LazyReader(topic, columns, max_records, max_bytes)))
+    return ListReader(_chunks_of_lists(topic, columns, max_records, max_bytes))
 
 
 class LazyReader:
@@ -123,43 +131,56 @@ class LazyReader:
 
 
 class ListReader:
-    """Reads collections that are in memory, many records at a time."""
+    """Has all records of a collection from the start, because the program may change it once its call has returned."""
 
-    def __init__(self, topic: Topic[Any, Any] | str, columns: Sequence[Any], max_records: int, max_bytes: int) -> None:
-        self.is_exhausted = False
-        self._key_serde, value_serde = _serdes_of(topic)
-        self._remaining_count = len(columns[0])
-        self._chunks = bulk.read_chunks(list(map(_snapshot, columns)), value_serde, max_records, max_bytes)
-        self._chunk: Columns = {"values": []}
+    def __init__(self, chunks: Iterable[Columns]) -> None:
+        self._chunks = deque(chunks)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether all chunks were popped."""
+        return not self._chunks
 
     def fill_chunk(self) -> None:
-        """Take the records of the next chunk. If this raises, the chunk is empty."""
-        empty_chunk = bulk.Chunk(0, [], None, None, None)
-        first_index, raw_values, keys, headers, timestamps_ms = next(self._chunks, empty_chunk)
-        self._remaining_count -= len(raw_values)
-        if not self._remaining_count:
-            self.is_exhausted = True
-            # Reading to the end detects a column that is longer than the values.
-            next(self._chunks, None)
-
-        if keys is not None:
-            keys = serialize_column(self._key_serde, keys, "keys", first_index)
-        if headers is not None:
-            headers = list(map(header_tuple, headers))
-        self._chunk = {"values": raw_values, "keys": keys, "headers": headers, "timestamps_ms": timestamps_ms}
+        """Do nothing: the chunks are complete."""
 
     def pop_chunk(self) -> Columns:
-        """Return the records that were taken since the last call."""
-        chunk = self._chunk
-        self._chunk = {"values": []}
-        return chunk
+        """Return the next chunk."""
+        if not self._chunks:
+            return {"values": []}
+        return self._chunks.popleft()
 
 
 ChunkReader = LazyReader | ListReader
 
 
+def _chunks_of_lists(
+    topic: Topic[Any, Any] | str, columns: Sequence[Any], max_records: int, max_bytes: int
+) -> Iterator[Columns]:
+    """Serialize columns that are in memory, many records at a time."""
+    key_serde, value_serde = _serdes_of(topic)
+    for chunk in bulk.read_chunks(columns, value_serde, max_records, max_bytes):
+        first_index, raw_values, keys, headers, timestamps_ms = chunk
+        if keys is not None:
+            keys = serialize_column(key_serde, keys, "keys", first_index)
+        if headers is not None:
+            headers = list(map(header_tuple, headers))
+        yield {"values": raw_values, "keys": keys, "headers": headers, "timestamps_ms": timestamps_ms}
+
+
+def _chunks_of_reader(reader: LazyReader) -> Iterator[Columns]:
+    while not reader.is_exhausted:
+        reader.fill_chunk()
+        yield reader.pop_chunk()
+
+
+def _is_collection(column: Any) -> bool:
+    """Return whether a column has all its entries already. A length alone proves nothing: a progress bar has one."""
+    return isinstance(column, Sequence) or (isinstance(column, Sized) and not bulk.has_lazy_column([column]))
+
+
 def _snapshot(column: Any) -> Any:
     """Return a shallow copy of a collection, which the program may refill as soon as its call has returned."""
-    if isinstance(column, Sized) and not isinstance(column, tuple | range):
-        return list(checked_column(cast("Iterable[Any]", column)))
+    if _is_collection(column) and not isinstance(column, tuple | range):
+        return list(checked_column(column))
     return column

@@ -23,6 +23,8 @@ then, and may find their locks held by threads that it does not have.
 **Finalizers and exit.** The garbage collector may interrupt a commit, so the background thread closes leaked objects.
 Stores that are still open at exit are closed, so that they need no recovery, and their producers store what they have
 buffered. A forked child of `multiprocessing` skips `atexit`, so a finalizer of that package closes them there.
+
+Such a `close` is *unattended*: nobody can catch its error. If it loses records, the process exits with `LOSS_STATUS`.
 """
 
 import atexit
@@ -31,11 +33,13 @@ import functools
 import gc
 import itertools
 import operator
+import os
 import sys
 import threading
 import warnings
 import weakref
 from collections.abc import Callable
+from contextvars import ContextVar
 from types import FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
@@ -50,6 +54,8 @@ C = TypeVar("C", bound=type)
 Action = Callable[[], object]
 
 EXIT_TIMEOUT_SECONDS: Final = 10.0
+LOSS_STATUS: Final = 120
+"""Python's own exit status for a process whose buffered output could not be written."""
 CHILD_EXIT_PRIORITY: Final = -sys.maxsize
 """Below that of all other finalizers of `multiprocessing`, because those may still use a store."""
 _LIBRARIES: Final = sys.stdlib_module_names | {"kafkalite", "confluent_kafka", "msgpack", "msgspec", "zstandard"}
@@ -504,11 +510,80 @@ before_stores_close: Final[list[Action]] = []
 after_stores_close: Final[list[Action]] = []
 """Functions that run at exit, after the stores are closed, to end whatever must not outlive the interpreter."""
 
+_is_unattended: Final = ContextVar("kafkalite.is_unattended", default=False)
+
+
+class _ExitState:
+    """What this process knows about its own exit."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.has_lost_records = False
+        self.has_closed_stores = False
+
+
+_exit_state: Final = _ExitState()
+at_fork(in_child=_exit_state.reset)
+
+
+def may_end_without_closing() -> bool:
+    """Return whether the exit may skip closing the open stores.
+
+    A daemon child of `multiprocessing` is terminated without notice. And an `atexit` function may run after ours.
+    """
+    if _exit_state.has_closed_stores:
+        return True
+    # The function is missing while another thread is still importing the module.
+    current_process = getattr(sys.modules.get("multiprocessing"), "current_process", None)
+    return current_process is not None and bool(current_process().daemon)
+
+
+def note_lost_records() -> None:
+    """Record that a `close` is raising an error for lost records. If it is unattended, the exit status shows that."""
+    if _is_unattended.get():
+        _exit_state.has_lost_records = True
+
+
+def _close_unattended(close: Action) -> None:
+    reset_token = _is_unattended.set(True)
+    try:
+        close()
+    except StoreFailedError:
+        note_lost_records()
+        raise
+    finally:
+        _is_unattended.reset(reset_token)
+
+
+class _FailsLastFlush:
+    """Wraps `sys.stderr`, so that the process exits with `LOSS_STATUS`.
+
+    An `atexit` function cannot set the status, and `os._exit` would skip the other ones and leave files unflushed. But
+    Python itself uses that status if its last flush of a standard stream fails, as `sys.exit` documents.
+    """
+
+    closed = False
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+    def flush(self) -> None:
+        if self._stream is not None:
+            self._stream.flush()
+        # The interpreter's own call has no Python frame above it, unlike that of a finalizer.
+        if sys.is_finalizing() and sys._getframe().f_back is None:
+            raise OSError("kafkalite could not store all records")
+
 
 def leaked(resource: object, close: Action | None, *, warns: bool = True) -> None:
     """Report an object that is collected while it is open, and have the background thread close it."""
     if close is not None:
-        background.after(0, close)
+        background.after(0, functools.partial(_close_unattended, close))
     if warns:
         message = f"{resource!r} was not closed: use `with`, or call close()"
         warnings.warn(message, ResourceWarning, source=resource, stacklevel=3)
@@ -517,7 +592,7 @@ def leaked(resource: object, close: Action | None, *, warns: bool = True) -> Non
 def _close_at_exit(resource: Closable) -> None:
     """Close a store, and print the error if records may be lost. No caller is left that could catch it."""
     try:
-        resource.close()
+        _close_unattended(resource.close)
     except (DeliveryError, KafkaTimeoutError, StoreFailedError) as error:
         sys.excepthook(type(error), error, error.__traceback__)
 
@@ -535,6 +610,10 @@ def _close_all() -> None:
 
     # The background thread may be closing a store that was dropped just before the exit.
     background.finish(EXIT_TIMEOUT_SECONDS)
+    _exit_state.has_closed_stores = True
+    if _exit_state.has_lost_records:
+        sys.stderr = _FailsLastFlush(sys.stderr)
+
     for action in after_stores_close:
         action()
 
@@ -549,13 +628,23 @@ def _close_all_in_child() -> None:
         # Older Pythons wait for these threads only after the finalizers. They then wait for this new one too.
         threading.Thread(target=_close_all_after_threads, name="kafkalite-exit", daemon=False).start()
     else:
-        _close_all()
+        _end_child()
 
 
 def _close_all_after_threads() -> None:
     while threads := _other_program_threads():
         threads[0].join()
+    _end_child()
+
+
+def _end_child() -> None:
+    """Close the stores, as the last thing that a forked child does. It never finalizes the interpreter."""
     _close_all()
+    if _exit_state.has_lost_records:
+        for stream in (sys.stdout, sys.stderr):
+            with contextlib.suppress(Exception):
+                stream.flush()
+        os._exit(LOSS_STATUS)
 
 
 def _other_program_threads() -> list[threading.Thread]:

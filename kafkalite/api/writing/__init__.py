@@ -18,6 +18,7 @@ Modules:
     unstored_sends  keeps groups from passing an unstored send
     send_owners     which attempt has sent a record
     write_order     stores the earlier sends that a read or a write could notice
+    producer_order  keeps the order of a thread's or task's sends through several producers
 
 The terms for sends are those of `api`. Column and seal are from `formats`, and expectation and scheduled from
 `backend`.

@@ -68,7 +68,7 @@ class CommitQueue:
         self._bytes_added = 0
         self._bytes_completed = 0
         self.failed: list[PendingBatch] = []
-        """The failed batches that `Producer.close` may still have to report."""
+        """The failed batches that `Producer.flush` or `close` may still have to report."""
         self._prune_threshold = MIN_PRUNE_THRESHOLD
 
         self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
@@ -110,6 +110,9 @@ class CommitQueue:
         """
         if self._thread is not None:
             self.start()
+            if self._error is not None:
+                # The thread is pausing after that error, whose cause may be gone by now.
+                self._thread.after(0, self._retry_now)
             self._thread.finish(deadline.timeout())
             return self._error
 
@@ -144,6 +147,10 @@ class CommitQueue:
             if self._batches and not self._is_scheduled:
                 self._is_scheduled = True
                 self._thread.after(delay, self._commit_next)
+
+    def _retry_now(self) -> None:
+        if self._error is not None:
+            self._error = self._commit(self._next_batches())
 
     def commit_until(self, is_done: Callable[[], bool], deadline: Deadline) -> KafkaliteError | None:
         """Commit, with retries, until `is_done()` or the deadline. Return the last retriable error."""

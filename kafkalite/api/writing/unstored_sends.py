@@ -50,6 +50,10 @@ class Send(Protocol):
     topic_name: str
     holds_back_groups: bool
     """False with `acks=0`. Direct writes wait for the records in any case (`api.writing.write_order`)."""
+    producer_token: object
+    """Identifies the producer (`api.writing.producer_order`)."""
+    sender: int | None
+    """The thread that has sent the first record, or None with asyncio, whose tasks share a thread."""
 
     @property
     def cluster_id(self) -> str:
@@ -115,9 +119,12 @@ class UnstoredSends:
         """Register a send. A batch must be registered before any thread can add a record to it."""
         with self.lock:
             self.by_topic.setdefault(send.topic_name, {})[send] = None
-            if not send.holds_back_groups:
-                return
+            if send.holds_back_groups:
+                self.hold_back_groups(send)
 
+    def hold_back_groups(self, send: Send) -> None:
+        """Have the groups wait for a send. Reads and writes wait only for those from `add`."""
+        with self.lock:
             self.last_number += 1
             self.numbers[send] = self.last_number
             for barrier in self._open_barriers():
@@ -169,7 +176,7 @@ class UnstoredSends:
 
     def is_pending(self, send: Send) -> bool:
         """Return whether a send has no outcome yet."""
-        return send in self.by_topic.get(send.topic_name, ())
+        return send in self.numbers or send in self.by_topic.get(send.topic_name, ())
 
     def alert_members(self) -> None:
         """Have the members with failed sends call `check` before their next record, even if they are waiting."""

@@ -5,6 +5,7 @@
     a scan, SQL                     those to its topic                      `before_read`
     a lookup, a key's history       those of its key                        `before_read`
     a group or a follower           those to its topics, if it can          `try_store_sends`
+    a send                          its caller's through other producers    `api.writing.producer_order`
 
 Sends are stuck in a full store. A write then waits for them, and a read raises their error. Deletions and groups must
 still work there, because they make room.
@@ -16,11 +17,12 @@ These functions may block, so never call them under a store's WRITE lock. An eve
 
 import copy
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.writing.callbacks import is_in_producer_callback
+from kafkalite.api.writing.delivery import BatchSend
 from kafkalite.api.writing.unstored_sends import AUTOMATIC_FLUSH_SECONDS, Send, unstored_sends
 from kafkalite.backend import calls
 from kafkalite.backend.operation import Append
@@ -67,9 +69,10 @@ def deleted_keys(append: Append) -> Sequence[bytes | None]:
 class EarlierSends:
     """The sends that a call must follow. Only the `store` methods wait, so an event loop may do the rest."""
 
-    def __init__(self, backend: Backend, targets: Targets) -> None:
+    def __init__(self, backend: Backend, targets: Targets, is_wanted: Callable[[Send], bool] | None = None) -> None:
         self._backend = backend
         self._targets = targets
+        self._is_wanted = is_wanted
         self._sends = self._find()
 
     def _find(self) -> list[Send]:
@@ -82,6 +85,8 @@ class EarlierSends:
         with unstored_sends.lock:
             for name, keys in self._targets.items():
                 for send in list(unstored_sends.by_topic.get(name, ())):
+                    if self._is_wanted is not None and not self._is_wanted(send):
+                        continue
                     if send.is_abandoned() or send.cluster_id != cluster_id:
                         continue
                     if keys is None or send.may_have_any(keys):
@@ -92,6 +97,10 @@ class EarlierSends:
         """With `acks=0`, an asyncio send has its outcome as soon as it is in a batch, which is a newer send."""
         return not all(send.holds_back_groups for send in self._sends)
 
+    def _find_moved(self) -> list[Send]:
+        """Return the batches that the sends may have moved to. Later asyncio sends may be waiting for the caller."""
+        return [send for send in self._find() if isinstance(send, BatchSend)]
+
     def are_pending(self) -> bool:
         """Return whether storing the sends may have to wait."""
         return self._may_have_moved() or any(map(unstored_sends.is_pending, self._sends))
@@ -100,7 +109,7 @@ class EarlierSends:
         """Wait until the sends are stored or have failed. Raises `KafkaTimeoutError`."""
         late_send = unstored_sends.wait_for_outcomes(self._sends, deadline)
         if late_send is None and self._may_have_moved():
-            late_send = unstored_sends.wait_for_outcomes(self._find(), deadline)
+            late_send = unstored_sends.wait_for_outcomes(self._find_moved(), deadline)
 
         if late_send is not None:
             raise KafkaTimeoutError(
@@ -112,7 +121,14 @@ class EarlierSends:
         """Store the sends, or raise the first error that prevents it."""
         _store_without_retries(self._sends, deadline)
         if self._may_have_moved():
-            _store_without_retries(self._find(), deadline)
+            _store_without_retries(self._find_moved(), deadline)
+
+    def advance(self, deadline: Deadline) -> KafkaliteError | None:
+        """Make one attempt to store the first send that has no outcome. Return its retriable error, if any."""
+        for send in self._sends:
+            if unstored_sends.is_pending(send):
+                return send.wait(deadline)
+        return None
 
 
 def _store_without_retries(sends: Sequence[Send], deadline: Deadline) -> None:
