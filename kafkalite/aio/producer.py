@@ -30,7 +30,9 @@ from kafkalite.aio.serializing import chunk_reader, raw_handle, serialize_record
 from kafkalite.aio.task_sends import OptionalWait, Waiters, let_errors_propagate, starts_when_called
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
+from kafkalite.api import own_writes
 from kafkalite.api import producer as sync
+from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.options import SendManyOptions, SendOptions
 from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import Delivery, Failed, PendingBatch
@@ -317,6 +319,9 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             handle = handle_of(topic)
             if headers and isinstance(headers, Iterator):
                 headers = header_tuple(headers)  # They are read twice if `buffer_memory` is full.
+            if may_be_enclosed() and delay is None and deliver_at is None:
+                own_writes.record_send(self._context.backend, handle, key)
+
             earlier_sends = self._sends_to_follow(handle)
             is_next = earlier_sends is None and not self._send_queue.places
             if loop is not None and is_next and self._context.can_read_now():
@@ -476,6 +481,9 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
             interrupts.reraise()
             return self._refuse(error, topic)
+
+        if may_be_enclosed() and due_ms is None:
+            own_writes.record_sends(self._context.backend, handle, keys)
 
         due: Any = None if due_ms is None else FixedDueTime(due_ms)
         send = partial(self._sync.send_many, raw_handle(handle), partition=partition, delay=due)

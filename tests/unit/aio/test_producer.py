@@ -24,6 +24,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.system import disk
+from tests.kit.other_process import as_another_process
 from tests.unit.aio.kit import held, in_loop, ours, soon, turns, values
 from tests.unit.storage.kit import held_by_thread
 
@@ -183,7 +184,8 @@ def test_slow_disk_does_not_block_the_loop(path: Path, fault_point: str) -> None
                 await soon(gate.reached.is_set)
                 for _ in range(200):  # each is a turn of the loop that nobody holds up
                     await turns(1)
-                    assert await values(topic) == []
+                    with as_another_process():
+                        assert await values(topic) == []
                 assert not any(task.done() for task in slow[:2])
                 gate.open()
                 await asyncio.gather(*slow)

@@ -30,6 +30,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
+from tests.kit.other_process import stored_values
 from tests.kit.races import Pause
 from tests.unit.api.kit import AN_HOUR, values
 
@@ -97,7 +98,7 @@ def test_a_batch_is_committed_after_its_linger_without_a_flush(
             delivery = producer.send(topic, b"%d" % number)
             manual_clock.advance(linger_ms / 1000)
             assert delivery.done()
-        assert values(topic) == [b"0", b"1", b"2"]
+        assert stored_values(topic) == [b"0", b"1", b"2"]
 
 
 def test_nothing_is_committed_before_its_time(store: Store, manual_clock: ManualClock) -> None:
@@ -106,9 +107,9 @@ def test_nothing_is_committed_before_its_time(store: Store, manual_clock: Manual
         deliveries = [producer.send(topic, b"v") for _ in range(10)]
         manual_clock.advance(AN_HOUR / 1000 - 0.001)
         assert not any(delivery.done() for delivery in deliveries)
-        assert values(topic) == []
+        assert stored_values(topic) == []
     assert all(delivery.done() for delivery in deliveries)
-    assert values(topic) == [b"v"] * 10
+    assert stored_values(topic) == [b"v"] * 10
 
 
 def test_full_batch_is_committed_by_the_sender(store: Store, manual_clock: ManualClock) -> None:
@@ -120,7 +121,7 @@ def test_full_batch_is_committed_by_the_sender(store: Store, manual_clock: Manua
         assert not delivery.done()
         producer.send(topic, b"z" * 400)
         assert delivery.done()
-        assert len(values(topic)) == 3
+        assert len(stored_values(topic)) == 3
 
 
 @pytest.mark.parametrize("batch_size", [0, 1])
@@ -140,8 +141,8 @@ def test_result_commits_earlier_records_immediately(store: Store) -> None:
         producer.send(topic, b"2")
         assert producer.send(topic, b"3").result(PATIENCE).offset == 2
         assert first.done()
-        assert values(topic) == [b"1", b"2", b"3"]
-        assert values(other) == []
+        assert stored_values(topic) == [b"1", b"2", b"3"]
+        assert stored_values(other) == []
 
 
 def test_flush_commits_all_topics_and_may_be_called_with_nothing_to_do(store: Store) -> None:
@@ -152,7 +153,7 @@ def test_flush_commits_all_topics_and_may_be_called_with_nothing_to_do(store: St
             producer.send(topic, b"a", partition=0)
             producer.send(topic, b"b", partition=1)
         producer.flush()
-        assert [values(topic) for topic in topics] == [[b"a", b"b"]] * 3
+        assert [stored_values(topic) for topic in topics] == [[b"a", b"b"]] * 3
         producer.flush(timeout=0)
 
 
@@ -175,7 +176,7 @@ def test_an_append_follows_earlier_sends(store: Store) -> None:
     with store.producer(linger_ms=AN_HOUR) as producer:
         producer.send(topic, b"sent")
         topic.append(b"appended")
-    assert values(topic) == [b"sent", b"appended"]
+    assert stored_values(topic) == [b"sent", b"appended"]
 
 
 # Where it goes
@@ -186,7 +187,7 @@ def test_send_accepts_a_topic_name(store: Store) -> None:
     with store.producer() as producer:
         assert producer.send("t", b"raw", partition=2).result().partition == 2
         assert producer.send_many("t", [b"a", b"b"], partition=1).result() == {1: range(2)}
-    assert sorted(values(topic)) == ["a", "b", "raw"]
+    assert sorted(stored_values(topic)) == ["a", "b", "raw"]
 
 
 def test_sending_to_an_unknown_topic_raises_at_once_and_creates_nothing(store: Store) -> None:
@@ -217,7 +218,7 @@ def test_a_refused_record_leaves_the_ones_around_it(store: Store) -> None:
             with pytest.raises(error):
                 use()
         producer.send(topic, b"after")
-    assert values(topic) == [b"before", b"after"]
+    assert stored_values(topic) == [b"before", b"after"]
 
 
 # Once broken: the name's handle is kept for the producer's life, so that every record is lost.
@@ -230,7 +231,7 @@ def test_topic_name_refers_to_the_recreated_topic(store: Store) -> None:
         new = store.topic("t")
         _error(lambda: producer.send("t", b"perhaps").result(PATIENCE))
         assert producer.send("t", b"new").result(PATIENCE).topic == "t"
-    assert values(new)[-1] == b"new"
+    assert stored_values(new)[-1] == b"new"
 
 
 def _error(call: Callable[[], Any]) -> BaseException | None:
@@ -285,7 +286,7 @@ def test_send_many_is_ordered_after_earlier_sends(store: Store) -> None:
         producer.send_many(topic, [b"2", b"3"], partition=0)
         producer.send(topic, b"4", partition=0)
         producer.send_many(topic, [b"5"], partition=0)
-    assert values(topic) == [b"1", b"2", b"3", b"4", b"5"]
+    assert stored_values(topic) == [b"1", b"2", b"3", b"4", b"5"]
 
 
 def test_records_before_a_generator_error_are_sent(store: Store) -> None:
@@ -298,7 +299,7 @@ def test_records_before_a_generator_error_are_sent(store: Store) -> None:
 
     with store.producer() as producer, pytest.raises(LookupError, match="mine"):
         producer.send_many(topic, generate())
-    assert len(values(topic)) in range(10_000, 25_001)
+    assert len(stored_values(topic)) in range(10_000, 25_001)
 
 
 @pytest.mark.parametrize("count", [3, 10_000])
@@ -391,7 +392,7 @@ def test_without_idempotence_a_commit_whose_answer_was_lost_is_not_repeated_eith
     refusals.after_once = OutcomeUnknownError("the answer was lost")
     with store.producer(enable_idempotence=False) as producer:
         producer.send(topic, b"v")
-    assert values(topic) == [b"v"]
+    assert stored_values(topic) == [b"v"]
 
 
 @pytest.mark.parametrize(
@@ -410,11 +411,11 @@ def test_pending_records_are_committed_in_order_after_the_disk_recovers(
         with pytest.raises(KafkaTimeoutError, match="records were not committed"):
             producer.flush(0.05)
         assert first.done() is False
-        assert values(topic) == []
+        assert stored_values(topic) == []
         refusals.before = None
         producer.send(topic, b"4")
         assert first.result(PATIENCE).offset == 0
-    assert values(topic) == [b"1", b"2", b"3", b"4"]
+    assert stored_values(topic) == [b"1", b"2", b"3", b"4"]
 
 
 def test_pending_records_are_retried_in_the_background(store: Store, refusals: Refusals) -> None:
@@ -425,7 +426,7 @@ def test_pending_records_are_retried_in_the_background(store: Store, refusals: R
         until(lambda: refusals.calls > 0)
         refusals.before = None
         until(delivery.done)
-    assert values(topic) == [b"v"]
+    assert stored_values(topic) == [b"v"]
 
 
 def test_a_disk_that_stays_broken_fails_the_delivery_after_its_timeout(store: Store, refusals: Refusals) -> None:
@@ -437,7 +438,7 @@ def test_a_disk_that_stays_broken_fails_the_delivery_after_its_timeout(store: St
     refusals.before = None
     assert producer.send(topic, b"after").result(PATIENCE).offset == 0
     producer.close()
-    assert values(topic) == [b"after"]
+    assert stored_values(topic) == [b"after"]
 
 
 def test_a_full_buffer_waits_and_then_refuses(store: Store, refusals: Refusals) -> None:
@@ -449,7 +450,7 @@ def test_a_full_buffer_waits_and_then_refuses(store: Store, refusals: Refusals) 
             producer.send(topic, b"x" * 100)
     refusals.before = None
     producer.close()
-    stored = values(topic)
+    stored = stored_values(topic)
     assert stored == [b"x" * 100] * len(stored)
     assert len(stored) in range(9, 30)
 
@@ -462,7 +463,7 @@ def test_full_buffer_resumes_when_memory_is_available(store: Store, refusals: Re
         for number in range(100):
             producer.send(topic, b"%0100d" % number)
         assert clock.monotonic() >= refusals.mended_at, "no send waited"
-    assert values(topic) == [b"%0100d" % number for number in range(100)]
+    assert stored_values(topic) == [b"%0100d" % number for number in range(100)]
 
 
 def test_records_appended_before_the_disk_was_full_are_not_reported_as_failed(
@@ -483,7 +484,7 @@ def test_records_appended_before_the_disk_was_full_are_not_reported_as_failed(
     failed = [record.value for record, _ in caught.value.failures]
     assert failed
     store.flush()
-    assert values(topic) + failed == sent
+    assert stored_values(topic) + failed == sent
 
 
 # What was not delivered
@@ -504,7 +505,7 @@ def test_unreported_failures_raise_once_at_close(store: Store) -> None:
         (("gone", 0, -1, 8, None, b"2", ()), UnknownTopicError),
     ]
     producer.close()
-    assert values(kept) == [b"1", b"2"]
+    assert stored_values(kept) == [b"1", b"2"]
 
 
 def test_reported_failures_do_not_raise_again(store: Store) -> None:
@@ -596,7 +597,7 @@ def test_leaving_the_block_commits_even_when_it_raises(store: Store) -> None:
     with pytest.raises(KeyError), store.producer(linger_ms=AN_HOUR) as producer:  # noqa: PT012  (leaving the block is what raises)
         producer.send(topic, b"v")
         raise KeyError
-    assert values(topic) == [b"v"]
+    assert stored_values(topic) == [b"v"]
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # an error, from __del__
@@ -604,7 +605,7 @@ def test_close_commits_what_a_callback_sends_meanwhile(store: Store) -> None:
     topic = store.topic("t")
     with store.producer(linger_ms=AN_HOUR) as producer:
         producer.send(topic, b"first").add_done_callback(lambda _: producer.send(topic, b"second"))
-    assert values(topic) == [b"first", b"second"]
+    assert stored_values(topic) == [b"first", b"second"]
 
 
 def test_a_producer_dropped_without_close_still_delivers_and_warns(store: Store) -> None:

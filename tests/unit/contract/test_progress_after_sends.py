@@ -23,7 +23,9 @@ from kafkalite.errors import (
     TransactionStateError,
     UnknownTopicError,
 )
+from kafkalite.system.clock import Deadline
 from tests.kit.manual_clock import ManualClock
+from tests.kit.other_process import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
 INPUT = list(range(6))
@@ -62,9 +64,13 @@ class Stage:
         self.output_store.delete_topic("doomed")
         return delivery
 
+    def fail_sends(self) -> None:
+        """Commit the failing sends without reporting their errors, as the background thread does."""
+        self.producer._flush(Deadline(None))
+
     def stored(self) -> list[int]:
         """Return the values that have reached the output topic."""
-        return [record.value for record in self.output.read()]
+        return stored_values(self.output)
 
     def committed(self) -> int:
         """Return the group's committed offset in the input, or 0 if it has none."""
@@ -294,9 +300,10 @@ class TestInTheBackground:
 
     def test_the_oldest_unstored_batch_is_the_limit(self, stage: Stage, manual_clock: ManualClock) -> None:
         with stage.member() as group, stage.output_store.producer(linger_ms=3_600_000) as second:
+            second_output = stage.output_store.topic("second", value=int)
             records = iter(group)
             stage.forward(records, 2)
-            second.send(stage.output, next(records).value)
+            second.send(second_output, next(records).value)
             stage.forward(records, 2)
             manual_clock.advance(2)
 
@@ -359,7 +366,7 @@ class TestInTheBackground:
             group.poll()
             with ThreadPoolExecutor(1) as other_thread:
                 other_thread.submit(stage.failing_send).result()
-            stage.producer.flush()
+            stage.fail_sends()
 
             assert group.poll(timeout=unstored_sends.ERROR_GRACE_SECONDS - 1) == []
             with pytest.raises(DeliveryError):
@@ -454,7 +461,7 @@ def test_another_threads_failure_does_not_stop_the_group(
     monkeypatch.setattr(unstored_sends, "ERROR_GRACE_SECONDS", 3600)
     with stage.member() as group, ThreadPoolExecutor(1) as other_thread:
         delivery = other_thread.submit(stage.failing_send).result()
-        stage.producer.flush()
+        stage.fail_sends()
 
         assert [record.value for record in group.records(until="end")] == INPUT
         assert stage.committed() == 0

@@ -16,14 +16,11 @@ import kafkalite
 from kafkalite import Store, aio
 from kafkalite.aio import send_queue
 from kafkalite.errors import StoreFullError
+from tests.kit.other_process import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
 
 HOUR_MS = 3_600_000
 on_kafkalite = only("file", *SERVERS)
-
-
-def values(topic: Any) -> list[Any]:
-    return [record.value for record in topic.read()]
 
 
 def send_in_transaction(store: Store, topic: Any, value: object, key: object) -> None:
@@ -49,8 +46,8 @@ def test_a_direct_write_follows_earlier_sends(store: Store, target: str, acks: A
                 producer.send("status", b"created", key=b"a")
                 write(value)
 
-        assert values(unrelated) == []
-    assert values(status) == [b"created", b"paid", b"created", None] * len(writes)
+        assert stored_values(unrelated) == []
+    assert stored_values(status) == [b"created", b"paid", b"created", None] * len(writes)
 
 
 @on_kafkalite
@@ -67,7 +64,7 @@ def test_a_deletion_covers_earlier_sends(store: Store, target: str) -> None:
         with store.transaction() as tx:
             tx.cancel(people, schedule_id)
 
-    assert values(people) == []
+    assert stored_values(people) == []
     assert people.scheduled_count() == 0
 
 
@@ -80,7 +77,7 @@ def test_a_transaction_reads_earlier_sends_instead_of_conflicting_with_them(stor
         with store.transaction() as tx:
             tx.send(table, value_of(tx.get(table, "a")) + 1, key="a")
 
-    assert values(table) == [1, 2]
+    assert stored_values(table) == [1, 2]
 
 
 @on_kafkalite
@@ -127,7 +124,7 @@ def test_a_delivery_callback_does_not_wait_for_later_sends(target: str) -> None:
         with store.producer() as producer:
             producer.send(log, "sent").add_done_callback(lambda _: log.append("callback"))
 
-        assert values(log) == ["sent", "callback"]
+        assert stored_values(log) == ["sent", "callback"]
 
 
 @on_kafkalite
@@ -169,7 +166,7 @@ def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
 @on_kafkalite
 @pytest.mark.real_time
 @pytest.mark.parametrize("limit", ["MAX_RECORDS_IN_PLACE", "MAX_BYTES_IN_PLACE"])
-def test_an_endless_asyncio_send_many_holds_up_nothing(
+def test_an_endless_asyncio_send_many_holds_up_no_write(
     target: str, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
     monkeypatch.setattr(send_queue, limit, 2000)

@@ -11,6 +11,7 @@ from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, DeliveryError, SerializationError, StorePermissionError
 from tests.kit.manual_clock import ManualClock
+from tests.kit.other_process import stored_values
 
 pytestmark = pytest.mark.store("file", durability="none")
 BUFFER_MEMORY = 400_000
@@ -56,7 +57,7 @@ def test_calls_in_a_generator_keep_their_order(store: Store) -> None:
         producer.send(topic, 0)
         delivery = producer.send_many(topic, values())
 
-    assert [record.value for record in topic.read()] == list(range(7))
+    assert stored_values(topic) == list(range(7))
     assert delivery.result() == {0: range(1, 6)}
 
 
@@ -66,7 +67,7 @@ def test_an_item_lingers_no_longer_than_a_send(store: Store, manual_clock: Manua
     def values() -> Iterator[int]:
         yield 1
         manual_clock.advance(1)
-        assert [record.value for record in topic.read()] == [1]
+        assert stored_values(topic) == [1]
 
     with store.producer() as producer:
         producer.send_many(topic, values())
@@ -85,7 +86,7 @@ def test_a_generator_that_outlasts_its_delay_keeps_its_order(store: Store, manua
     manual_clock.advance(2)
 
     assert len(delivery.schedule_ids) == 2
-    assert [record.value for record in topic.read()] == [1, 2]
+    assert stored_values(topic) == [1, 2]
 
 
 def test_a_generator_without_keys_is_spread_evenly(store: Store) -> None:
