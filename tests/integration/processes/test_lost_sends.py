@@ -10,21 +10,21 @@ import kafkalite
 from kafkalite.system.lifecycle import LOSS_STATUS
 
 ENDING = """
-import atexit, gc, multiprocessing, sys, time
+import atexit, gc, multiprocessing, sys
 atexit.register(print, "earlier handler")
 import kafkalite
 
 def send(path, loses, is_dropped):
     global producer
     store = kafkalite.connect(path)
-    producer = store.producer(linger_ms=500 if is_dropped else 3_600_000)
+    producer = store.producer(linger_ms=3_600_000)
+    # A scheduled commit would keep the producer alive.
+    producer._is_commit_scheduled = is_dropped
     delivery = producer.send(store.topic("t"), b"")
     if loses:
         store.delete_topic("t")
     if is_dropped:
-        while not delivery.done():
-            time.sleep(0.01)
-        kafkalite.system.background.finish(60)
+        producer._on_linger_expired()
         del producer, delivery
         gc.collect()
 

@@ -44,7 +44,8 @@ async def test_an_error_that_nothing_retrieves_stops_the_group(
         async with await member(store, kind) as group:
             await group.poll(60)
             task = await start_failing_send(store, producer, asyncio.create_task)
-            await producer.flush()
+            with pytest.raises(DeliveryError):
+                await producer.flush()
 
             with pytest.raises(DeliveryError):
                 await group.poll(60)

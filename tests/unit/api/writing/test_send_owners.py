@@ -27,13 +27,12 @@ def test_a_failed_attempt_covers_only_what_it_has_sent_while_it_ran(store: kafka
         failed.end(covers_failures=True)
         send_as(failed, producer, b"late")
         store.delete_topic("doomed")
-        producer.flush()
+        with pytest.raises(DeliveryError, match="2 records"):
+            producer.flush()
 
         sends.check()  # The other attempt may still take its error.
         other.end(covers_failures=False)
         with pytest.raises(DeliveryError) as raised:
             sends.check()
-        with pytest.raises(DeliveryError):
-            producer.close()
 
     assert [record.value for record, _ in raised.value.failures] == [b"other", b"late"]
