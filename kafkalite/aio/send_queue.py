@@ -17,7 +17,6 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -32,6 +31,7 @@ from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, KafkaliteError, KafkaTimeoutError
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts
+from kafkalite.runtime.generators import copy_context_with_blocks
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
@@ -530,8 +530,8 @@ class BulkSend:
         self._reader = reader
         self._send = send
         # The contexts are separate, so that a transaction inside the iterables does not enclose the earlier items.
-        self._reading_context = copy_context()
-        self._sending_context = copy_context()
+        self._reading_context = copy_context_with_blocks()
+        self._sending_context = copy_context_with_blocks()
         self._lock = threading.Lock()
         """Held by the thread that takes a chunk."""
         self._taking_thread: int | None = None

@@ -163,7 +163,7 @@ async def test_waiting_tasks_use_no_threads(path: Path) -> None:
         follow = [asyncio.create_task(anext(topic.read(until=None))) for _ in range(100)]  # type: ignore[arg-type]
         await asyncio.gather(*work)
         await asyncio.gather(*follow)
-        assert len(ours()) <= 4
+        assert len(ours()) <= 5  # the pool for commits, and one thread in which the appends wait for the sends
 
 
 # The event loop keeps running
