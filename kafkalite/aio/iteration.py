@@ -29,7 +29,7 @@ from kafkalite.runtime import interrupts
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.noop import always
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import CALLBACKS, READS, DedicatedThread, call_in_loop, outcome
+from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
 from kafkalite.system.loop.waiting import NothingYet
 from kafkalite.system.wakeup import MAX_SLEEP
 
@@ -211,7 +211,7 @@ def _create_feed(context: Context, open_source: Callable[[], S], *, in_thread: b
 async def _store_sends(context: Context, followed: Sequence[str], timeout: float | None) -> None:
     """Store the sends of this process to the topics that an iterator follows, if that is possible."""
     if write_order.has_sends(context.backend, followed):
-        await context.threads.call(partial(write_order.try_store_sends, context.backend, followed, timeout), CALLBACKS)
+        await context.threads.call(partial(write_order.try_store_sends, context.backend, followed, timeout))
 
 
 async def _take_decoded(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:

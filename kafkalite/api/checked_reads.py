@@ -218,6 +218,7 @@ class CheckedRuns:
             self._reader.count()
         if self._unread is None or not length_hint(self._unread.partitions):
             on_next_entry.pop(id(self), None)
+            self._unread = None  # This frees the batch before the next one is decoded.
             self._unread = self._reader.take(_UnreadRecords, timeout)
 
         # Each record takes its topic from this list before it takes any other field, so emptying it loses nothing.

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import duckdb
 
 from kafkalite import Store
+from kafkalite.api.topic import use_for_follower
 from kafkalite.errors import QueryError, UnknownTopicError, UnsupportedError
 from kafkalite.sql.columns import type_name, usage
 from kafkalite.sql.database import Interruptible, connect
@@ -383,4 +384,6 @@ def _open(store: Store, table: Node, handles: Sequence[AnyTopic]) -> SourceTopic
         raise UnknownTopicError(f"there is no topic {name!r}: SHOW TABLES lists the topics")
     if table["schema_name"]:
         raise QueryError(f'put the topic name in double quotes: "{name}"')
-    return SourceTopic(store, matches[0], handles)
+    topic = SourceTopic(store, matches[0], handles)
+    use_for_follower(topic.raw)
+    return topic

@@ -282,7 +282,8 @@ def test_compaction_neither_causes_nor_hides_a_conflict(store: kafkalite.Store, 
         for _ in range(2):  # the first compaction sets the delete horizon
             store.compact()
             manual_clock.advance(1)
-        return [(record.key, record.value) for record in table.read()]
+        with store.autocommit():
+            return [(record.key, record.value) for record in table.read()]
 
     # Compaction removes an outdated value and a tombstone, which changes nothing that the transaction has read.
     table.append_many([1, None, 1, 2], keys=["gone", "gone", "a", "a"])

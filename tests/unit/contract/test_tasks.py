@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -67,7 +68,8 @@ def test_a_step_commits_once_after_a_failure_and_a_conflict(app: Tasks) -> None:
 
         assert len(attempts) > 1  # the first call fails on purpose
         if len(attempts) == 2:
-            totals.append(10, key="a")  # the second call's commit has a conflict with this
+            # Outside the task's context, this is another writer, so the second call's commit has a conflict.
+            contextvars.Context().run(totals.append, 10, key="a")
 
     result = add.enqueue()
     app.run_due()
