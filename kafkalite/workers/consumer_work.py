@@ -680,6 +680,10 @@ class ConsumerWork:
         state = self._state_of(self._taken[attempt])
         state.conflicts += 1
 
+        if state.conflicts >= MAX_CONFLICTS and attempt.transaction.has_outdated_scans():
+            # Any append changes what a scan has read, so in a busy topic the record would run forever.
+            self._fail_records(attempt, attempt.handled_count, attempt.failure_of(error))
+            return
         if state.conflicts > MAX_CONFLICTS:
             if attempt.handled_count > 1 or not attempt.transaction.has_outdated_reads():
                 self._fail_records(attempt, attempt.handled_count, attempt.failure_of(error))
