@@ -4,12 +4,16 @@ from contextlib import AbstractContextManager
 from typing import Any
 from unittest import mock
 
-from kafkalite.api.writing.write_order import EarlierSends
+from kafkalite.api.writing import write_order
 
 
 def as_another_process() -> AbstractContextManager[object]:
-    """Make the reads in a `with` block ignore the unstored sends."""
-    return mock.patch.object(EarlierSends, "_find", return_value=[])
+    """Make the reads in a `with` block ignore the unstored sends. Writes still follow them."""
+    return mock.patch.multiple(write_order, before_read=_ignore, try_store_sends=_ignore, has_sends=_ignore)
+
+
+def _ignore(*_arguments: object) -> bool:
+    return False
 
 
 def stored_values(topic: Any) -> list[Any]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append, Operation
-from kafkalite.errors import KafkaliteError, OffsetConflictError
+from kafkalite.errors import DeliveryError, KafkaliteError, OffsetConflictError
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.journal.segment import BYTE_MASK, NUMBER_SHIFT
 from tests.integration.faults.world import EVENTS, TOPIC, World
@@ -84,7 +84,8 @@ def send(world: World) -> None:
         for number in range(4):
             (value,) = world.notes.values(1)
             world.sent.append((value, number % 2, world.producer.send(TOPIC, value, partition=number % 2)))
-    world.producer.flush(timeout=0)
+    with contextlib.suppress(DeliveryError):  # the deliveries raise its causes
+        world.producer.flush(timeout=0)
     for value, partition, delivery in world.sent:
         world.notes.acknowledge(partition, delivery.result(timeout=0).offset, value)
     world.sent.clear()

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -11,7 +12,7 @@ from typing import Any, Final, NamedTuple, Self
 import pytest
 
 import kafkalite
-from kafkalite.errors import OffsetConflictError, UnknownTopicError
+from kafkalite.errors import DeliveryError, OffsetConflictError, UnknownTopicError
 from tests.kit.forks import Board, Forked, until
 
 KIB: Final = 1024
@@ -212,7 +213,8 @@ class Actor:
             self.producer.send(name, fields["value"], **{k: v for k, v in fields.items() if k != "value"})
             for fields in rows
         ]
-        self.producer.flush()
+        with suppress(DeliveryError):  # the deliveries raise its causes
+            self.producer.flush()
         return [delivery.result(60) for delivery in sent]
 
     def send_many(self, name: str, **given: Any) -> Any:

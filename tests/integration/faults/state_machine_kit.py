@@ -1,6 +1,7 @@
 """A Hypothesis state machine that compares the public API with a model."""
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice
@@ -23,6 +24,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.partitioner import murmur2
 from kafkalite.storage.journal.place import resolve
 from tests.kit.ledger import LEDGER
+from tests.kit.other_process import as_another_process
 from tests.unit.storage.kit import abandon, copied
 from tests.unit.storage.model_kit import NAMES, Model, Row, StoreMachine, rows, stamps
 
@@ -83,6 +85,9 @@ class FaceMachine(StoreMachine):
         """Sends that the model has stored, with their offsets, and whose deliveries are not checked yet."""
         self.altered: dict[str, int] = {}
         self.copies = 0
+        # Reads must leave the pending records alone, so that crashes find some.
+        self._patches = ExitStack()
+        self._patches.enter_context(as_another_process())
 
     def teardown(self) -> None:
         try:
@@ -90,6 +95,7 @@ class FaceMachine(StoreMachine):
             self._compare(self.store)
             LEDGER.acknowledged(sum(len(log) for model in self.topics.values() for log in model.partitions))
         finally:
+            self._patches.close()
             for other in self.others:
                 other.close()
             super().teardown()  # closes the producer as well

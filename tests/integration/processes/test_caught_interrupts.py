@@ -101,7 +101,9 @@ def test_an_interrupt_at_any_moment_leaves_no_lock_held(
         assert served_elsewhere(store), f"a lock is held after an interrupt at {interrupt.where}"
         if interrupt.moments < at:
             break
-        producer.flush()  # what the interrupted call had queued: otherwise each call has more to do than the one before
+        # Commit what the interrupted call had queued. Otherwise each call has more to do than the one before.
+        with contextlib.suppress(DeliveryError):
+            producer.flush()
         at += 1
     assert at > 3
     with contextlib.suppress(DeliveryError):

@@ -21,6 +21,7 @@ import random
 import re
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -282,7 +283,8 @@ class Program:
                     self.send_records(transaction, topics, results)
             else:
                 self.send_records(producer, topics, results)
-                producer.flush()
+                with suppress(kafkalite.errors.DeliveryError):  # the results show its causes
+                    producer.flush()
         except kafkalite.KafkaliteError as error:
             results.append(error)
         return [outcome_of(result) for result in results]

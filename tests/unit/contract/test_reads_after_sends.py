@@ -5,7 +5,7 @@ The producers linger for an hour, so only the call under test can have stored th
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
@@ -81,7 +81,7 @@ def test_a_scan_sees_earlier_sends(store: Store, producer: Producer) -> None:
 @on_kafkalite
 @pytest.mark.parametrize("acks", ["all", 0])
 def test_a_counter_loses_no_click(store: Store, target: str, acks: Any) -> None:
-    clicks = store.topic("clicks", key_index=True)
+    clicks: Any = store.topic("clicks", key_index=True)
 
     with kafkalite.connect(target) as other, other.producer(linger_ms=HOUR_MS, acks=acks) as producer:
         for _ in range(5):
@@ -303,3 +303,25 @@ def test_asyncio_takes_a_long_list_at_the_call(target: str, *, has_lazy_keys: bo
             return [(record.key, record.value["id"]) async for record in topic.read()]
 
     assert asyncio.run(send_and_read()) == [(number, number) for number in range(2500)]
+
+
+@only("file")
+@pytest.mark.real_time
+def test_a_queued_send_many_keeps_the_autocommit_block_of_its_generator(target: str) -> None:
+    async def send_and_read() -> list[Any]:
+        async with aio.connect(target) as store, store.producer() as first, store.producer() as second:
+            topic = await store.topic("t", value=int)
+            sending = first.send(topic, 0)
+
+            async def log() -> AsyncIterator[None]:
+                with store.autocommit():
+                    await second.send_many(topic, [1])
+                    yield
+
+            async with store.transaction():
+                async for _ in log():
+                    pass
+            await sending
+            return [record.value async for record in topic.read()]
+
+    assert asyncio.run(send_and_read()) == [0, 1]

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import KafkaTimeoutError, OutcomeUnknownError
-from kafkalite.errors import SequenceError
+from kafkalite.errors import DeliveryError, SequenceError
 from kafkalite.network.protocol.apis.find_coordinator import Coordinator
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.apis import find_coordinator
@@ -39,6 +39,8 @@ def test_timeouts_hold_while_the_broker_is_down(
                 producer.flush(timeout=0.1)
             except KafkaTimeoutError as timeout:
                 is_refused = "1 record was not committed" in str(timeout)
+            except DeliveryError:
+                pass
             assert isinstance(lost.exception(), error)
 
 
