@@ -115,7 +115,7 @@ def test_a_voucher_is_paid_once_wherever_its_step_is_interrupted(tmp_path: Path,
 @pytest.mark.parametrize(
     ("interruption", "old", "new", "message"),
     [
-        ("rival", "context.transaction.get(vouchers, ", "vouchers.get(", "not paid once"),
+        ("rival", "context.transaction.get(vouchers, ", "(lambda key: vouchers._get(key, None))(", "not paid once"),
         ("rival", "key=buyer, expected_key_offset=offset", "key=buyer", "overdrawn"),
         ("kill", "context.transaction.send(events, ", "events.append(", "not paid once"),
     ],

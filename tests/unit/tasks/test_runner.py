@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+from contextvars import Context
 from datetime import timedelta
 from typing import Any
 
@@ -444,7 +445,7 @@ def test_a_conflict_that_never_ends_does_not_occupy_the_worker(app: Tasks, caplo
 
     def book(context: TaskContext) -> None:
         context.transaction.get(ledger, b"key")
-        ledger.append(b"changed", key=b"key")
+        Context().run(ledger.append, b"changed", key=b"key")  # This stands for another writer.
 
     result = declare(app, book, takes_context=True).enqueue()
 
@@ -498,7 +499,7 @@ def test_an_error_after_an_outdated_read_uses_no_attempt(
     def audit(context: TaskContext) -> None:
         first = context.transaction.get(accounts, "a")
         if is_outdated and context.state.reruns == 0:
-            accounts.append_many([0, 10], keys=["a", "b"])
+            Context().run(accounts.append_many, [0, 10], keys=["a", "b"])  # This stands for another writer.
         second = context.transaction.get(accounts, "b")
         assert sum(record.value for record in (first, second) if record) == 10
 
@@ -512,12 +513,12 @@ def test_an_error_after_an_outdated_read_uses_no_attempt(
 
 
 @pytest.mark.parametrize(("error", "run_count"), [(ValueError(), 4), (DoNotRetry(), 1)])
-def test_a_task_that_outdates_its_own_reads_still_fails(app: Tasks, error: Exception, run_count: int) -> None:
+def test_a_task_whose_reads_are_always_outdated_still_fails(app: Tasks, error: Exception, run_count: int) -> None:
     orders = app.store.topic("orders", key_index=True)
 
     def decline(context: TaskContext) -> None:
         context.transaction.get(orders, b"7")
-        orders.append(b"declined", key=b"7")
+        Context().run(orders.append, b"declined", key=b"7")  # This stands for another writer.
         raise error
 
     result = declare(app, decline, takes_context=True).enqueue()

@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from contextvars import Context
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, get_args
@@ -76,7 +77,7 @@ class Workload:
             self.app.task_store.cancel(context.id)
         elif self.outcome == "conflict":
             context.transaction.get(self.ledger, b"key")
-            self.ledger.append(b"changed", key=b"key")
+            Context().run(self.ledger.append, b"changed", key=b"key")  # This stands for another writer.
             self.outcome = "return"
 
     def choose(self, *statuses: Status, is_runnable: bool = False) -> ModelTask | None:
