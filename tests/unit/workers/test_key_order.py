@@ -10,6 +10,7 @@ from kafkalite.system import clock
 from kafkalite.workers import key_order
 from kafkalite.workers.key_order import KeyOrder
 from kafkalite.workers.order import AttemptRecords
+from tests.kit.other_process import stored_values
 
 LOOKAHEAD = 12
 RECORDS = 120
@@ -85,7 +86,7 @@ def test_different_keys_share_the_flush_before_their_next_records(store: kafkali
     with store.producer() as producer, store.consumer_group("g", "jobs", enable_auto_commit=False) as group:
         order = KeyOrder(group._session.checked_member, lambda _: LOOKAHEAD, group._session.sends)
         while taken := order.take(None):
-            stored_at_start[taken.offset] = len(list(out.read()))
+            stored_at_start[taken.offset] = len(stored_values(out))
             producer.send(out, b"v")
             order.finish(taken, 1)
 
