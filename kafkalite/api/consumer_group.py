@@ -107,7 +107,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscript
     def __del__(self) -> None:
         # The attributes are missing if `__init__` has raised.
         session = getattr(self, "_session", None)
-        if session is not None and session.member is not None and not session.is_inherited():
+        if session is not None and session.member is not None and session.forks == lifecycle.forks:
             # The background thread closes a leaked group, and a callback could block it.
             session.on_revoked = None
             lifecycle.leaked(self, self.close)

@@ -111,19 +111,19 @@ assert "ShareGroup" in dir(kafkalite)
         child.succeed()
 
 
-def test_what_is_logged_is_silent_until_the_user_configures_it() -> None:
+def test_errors_are_printed_until_the_user_configures_logging() -> None:
     code = """
 from kafkalite.runtime.log import log
-log().getChild("workers").error("nobody is to see this")
+log().getChild("workers").error("printed by Python")
 import logging
-assert len(logging.getLogger("kafkalite").handlers) == 1
+assert not logging.getLogger("kafkalite").handlers
 logging.basicConfig(format="seen: %(message)s")
 log().error("this")
-assert len(logging.getLogger("kafkalite").handlers) == 1
+assert not logging.getLogger("kafkalite").handlers
 """
     with procs.python(code) as child:
         child.succeed()
-        assert child.complaints == ["seen: this"]
+        assert child.complaints == ["printed by Python", "seen: this"]
 
 
 def test_import_starts_no_thread_and_configures_no_logging() -> None:

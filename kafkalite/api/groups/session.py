@@ -71,7 +71,7 @@ class Session:
         self.on_assigned, self.on_revoked, self.on_lost = callbacks
         self._wait = wait
         """asyncio's replacement for sleeping, or None in the blocking API."""
-        self._forks = lifecycle.forks
+        self.forks = lifecycle.forks
 
         self.member: Member[Any] | None = None
         self.in_flight: InFlight | InFlightBatch | None = None
@@ -177,11 +177,11 @@ class Session:
 
     def is_inherited(self) -> bool:
         """Return whether this process is a forked child of the one that has created the session."""
-        return self._forks != lifecycle.forks
+        return self.forks != lifecycle.forks
 
     def refuse_forked(self) -> None:
         """Raise `ForkedError` in a forked child."""
-        if self._forks != lifecycle.forks:
+        if self.forks != lifecycle.forks:
             raise ForkedError(
                 f"this member of group {self.group_id!r} belongs to the parent process: create another one in the child"
             )

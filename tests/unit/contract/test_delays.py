@@ -247,7 +247,8 @@ def test_a_transaction_moves_a_timer_and_stores_its_id(store: Store, jobs: Topic
         transaction.cancel("jobs", old_id)
         delivery = transaction.send(jobs, "new", deliver_at=LATER)
         transaction.send(state, str(delivery.schedule_id))
-        assert waiting(jobs) == {"old": old_id}  # neither transaction has committed
+        with store.autocommit():
+            assert waiting(jobs) == {"old": old_id}  # neither transaction has committed
 
     (state_record,) = state.read()
     assert waiting(jobs) == {"new": state_record.value}

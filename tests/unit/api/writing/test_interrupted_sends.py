@@ -43,11 +43,16 @@ class Interruption:
                 action()
             return trace
 
+        # An exception at the first instruction of an `except` clause leaves `sys.exception()` set for good. A generator
+        # has a value of its own, so that later tests do not see it.
+        def send_in_generator() -> Iterator[object]:
+            yield send()
+
         previous_trace = sys.gettrace()
         sys._getframe().f_trace_opcodes = True  # Python 3.12 reports instructions only if this precedes `settrace`.
         sys.settrace(trace)
         try:
-            send()
+            next(send_in_generator())
         finally:
             sys.settrace(previous_trace)
 
@@ -139,3 +144,4 @@ def test_ctrl_c_leaves_no_record_without_its_condition(store: Store, condition: 
             interruption.run(send, press_ctrl_c, even_if_guarded=True)
 
         assert values_of(topic, key) == []
+    assert sys.exception() is None
