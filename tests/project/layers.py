@@ -184,6 +184,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "tasks.runner": "a child that a task has forked must store no outcome",
         "tasks.call": "a forked child needs an event loop of its own",
         "tasks.connection": "a forked child needs threads of its own",
+        "system.lifecycle": "ends a forked child that has lost records with an error status",
         "tasks.state": "takes the random bytes of a task's id",
         "system.reaper": "checks whether processes exist",
         "system.process_tree": "kills processes",

@@ -1,6 +1,6 @@
 """Keeps the order of one thread's or task's sends to a topic, even if they go through several producers.
 
-Each thread or task remembers the producer of its last send on each *route*, which is a topic of one store. A send
+Each thread or task remembers the producer of its last send to each topic of each store (a route). A send
 through another producer first stores that one's sends to the topic. So producers that different threads use do not
 hold each other up. A new task inherits the routes of the task that has created it.
 

@@ -12,6 +12,7 @@ from kafkalite import Store
 from kafkalite.errors import ForkedError
 from tests.kit import procs
 from tests.kit.mounts import in_mount_namespace, mount_tmpfs
+from tests.kit.stored import stored_values
 
 OpenStore = Callable[..., Store]
 
@@ -248,5 +249,5 @@ def test_in_a_forked_child_a_producer_begins_empty(store: Store) -> None:
             return len(producer._queue.waiting())
 
         assert in_fork(work) == "0"
-        assert [record.value for record in topic.read()] == [b"1", b"the child's"]
+        assert stored_values(topic) == [b"1", b"the child's"]
     assert [record.value for record in topic.read()] == [b"1", b"the child's", b"the parent's"]

@@ -24,7 +24,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.partitioner import murmur2
 from kafkalite.storage.journal.place import resolve
 from tests.kit.ledger import LEDGER
-from tests.kit.other_process import as_another_process
+from tests.kit.stored import as_another_process
 from tests.unit.storage.kit import abandon, copied
 from tests.unit.storage.model_kit import NAMES, Model, Row, StoreMachine, rows, stamps
 

@@ -53,7 +53,8 @@ def test_a_setting_works_at_its_extreme(
             sending = asyncio.ensure_future(producer.send("t", b"v", key=b"k"))
             await asyncio.sleep(0)
             async with producer:
-                await producer.flush()
+                with contextlib.suppress(errors.DeliveryError):  # The send itself raises the cause.
+                    await producer.flush()
                 await sending
 
     with kafkalite.connect(tmp_path / "s.klite", durability="interval", **scoped_settings["store"]) as store:

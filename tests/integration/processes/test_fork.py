@@ -27,6 +27,7 @@ from tests.integration.processes.conftest import Fork
 from tests.kit import procs
 from tests.kit.forks import Board, Forked, until
 from tests.kit.procs import AckFile
+from tests.kit.stored import stored_values
 
 FORKS = 20
 TURNS = 100
@@ -197,7 +198,7 @@ def test_child_that_exits_abruptly_commits_none_of_the_parents_records(fork: For
                 store.close()
                 os._exit(0)
             assert os.waitpid(pid, 0)[1] == 0
-            assert list(topic.read()) == []
+            assert stored_values(topic) == []
             done = sent.result(60)
             AckFile(acks).append(1, 1, 1, done.partition, done.offset, done.offset + 1)
 

@@ -24,7 +24,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.system import disk
-from tests.kit.other_process import as_another_process
+from tests.kit.stored import as_another_process
 from tests.unit.aio.kit import held, in_loop, ours, soon, turns, values
 from tests.unit.storage.kit import held_by_thread
 

@@ -30,8 +30,8 @@ from kafkalite.errors import (
 )
 from kafkalite.system import clock
 from tests.kit.manual_clock import ManualClock, until
-from tests.kit.other_process import stored_values
 from tests.kit.races import Pause
+from tests.kit.stored import stored_values
 from tests.unit.api.kit import AN_HOUR, values
 
 OpenStore = Callable[..., Store]

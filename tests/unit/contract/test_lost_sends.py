@@ -10,7 +10,7 @@ import kafkalite
 from kafkalite import aio
 from kafkalite.aio import send_queue
 from kafkalite.errors import DeliveryError, UnknownTopicError
-from tests.kit.other_process import as_another_process
+from tests.kit.stored import as_another_process
 from tests.unit.contract.kit import SERVERS, only
 
 HOUR_MS = 3_600_000

@@ -25,7 +25,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system.clock import Deadline
 from tests.kit.manual_clock import ManualClock
-from tests.kit.other_process import stored_values
+from tests.kit.stored import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
 INPUT = list(range(6))

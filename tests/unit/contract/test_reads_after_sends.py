@@ -18,7 +18,7 @@ import pytest
 import kafkalite
 from kafkalite import Producer, Store, aio
 from kafkalite.errors import DeliveryError, StoreFullError, UnknownTopicError
-from tests.kit.other_process import stored_values
+from tests.kit.stored import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
 
 HOUR_MS = 3_600_000

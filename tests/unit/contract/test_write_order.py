@@ -6,6 +6,7 @@ The producers linger for an hour, so only the direct write can have stored their
 import asyncio
 import os
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 from typing import Any
@@ -16,7 +17,7 @@ import kafkalite
 from kafkalite import Store, aio
 from kafkalite.aio import send_queue
 from kafkalite.errors import StoreFullError
-from tests.kit.other_process import stored_values
+from tests.kit.stored import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
 
 HOUR_MS = 3_600_000
@@ -119,7 +120,9 @@ def test_a_deletion_does_not_wait_for_other_keys_in_a_full_store(store: Store, t
 def test_a_delivery_callback_does_not_wait_for_later_sends(target: str) -> None:
     with kafkalite.connect(target) as store, store.producer(linger_ms=HOUR_MS) as lingering:
         log = store.topic("log", value=str)
-        lingering.send(log, "lingering")
+        # This thread's own send would be stored before its next one.
+        with ThreadPoolExecutor(1) as other_thread:
+            other_thread.submit(lingering.send, log, "lingering").result()
 
         with store.producer() as producer:
             producer.send(log, "sent").add_done_callback(lambda _: log.append("callback"))

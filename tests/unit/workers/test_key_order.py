@@ -10,7 +10,7 @@ from kafkalite.system import clock
 from kafkalite.workers import key_order
 from kafkalite.workers.key_order import KeyOrder
 from kafkalite.workers.order import AttemptRecords
-from tests.kit.other_process import stored_values
+from tests.kit.stored import stored_values
 
 LOOKAHEAD = 12
 RECORDS = 120

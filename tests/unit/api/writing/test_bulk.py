@@ -11,7 +11,7 @@ from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ConfigError, DeliveryError, SerializationError, StorePermissionError
 from tests.kit.manual_clock import ManualClock
-from tests.kit.other_process import stored_values
+from tests.kit.stored import stored_values
 
 pytestmark = pytest.mark.store("file", durability="none")
 BUFFER_MEMORY = 400_000

@@ -13,6 +13,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Operation
 from kafkalite.errors import UnknownTopicError
 from tests.kit.manual_clock import ManualClock, until
+from tests.kit.stored import stored_values
 
 OpenStore = Callable[..., Store]
 PATIENCE = 60
@@ -185,8 +186,8 @@ def test_without_acknowledgement_deliveries_are_done_at_once_and_know_no_offset(
         assert delivery.done()
         assert delivery.result(0) == RecordMetadata("t", 0, -1, 7)
         assert called.result(60) is delivery  # Callbacks run in another thread.
-        assert [record.value for record in topic.read()] == []
-    assert [record.value for record in topic.read()] == [b"v"]
+        assert stored_values(topic) == []
+    assert stored_values(topic) == [b"v"]
 
 
 # Once broken: it says range(-1, 1), two offsets that were never given.

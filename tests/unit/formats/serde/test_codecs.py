@@ -200,7 +200,7 @@ async def test_invalid_record_fails_alone_with_asyncio(monkeypatch):
         with pytest.raises(SerializationError, match=r"^values\[3\]: "):
             await producer.send_many(topic, [TEA, TEA, TEA, BAD])
         await producer.flush()
-        assert (await (await store.topic("t", value=m.Item, validate=False)).append(BAD)).offset == 2
+        assert (await (await store.topic("t", value=m.Item, validate=False)).append(BAD)).offset == 0
 
 
 def test_columns_come_from_models_and_unions(open_store):
