@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
 CONSTRAINTS = ".ci/constraints.txt"  # relative to ROOT, because uv splits a path at its spaces
-MIN_PYTHON = (3, 11)
+MIN_PYTHON = (3, 14)
 TEST_WORKERS = min((os.cpu_count() or 1) + 1, 8)
 COMMANDS = {  # the arguments of `pip install`, and those of `python -m`
     # Of the extra `wire`, the demo needs only crc32c. Where lz4 has no wheel, building it takes longer than the demo.
@@ -54,7 +54,7 @@ def create_environment() -> None:
     """Create `.venv`, or check the existing one."""
     if VENV.exists():
         if not can_run(f"import sys; sys.exit(sys.version_info < {MIN_PYTHON})"):
-            sys.exit(f"{VENV} has no working Python 3.11 or newer. Delete it, and run this command again.")
+            sys.exit(f"{VENV} has no working Python 3.14 or newer. Delete it, and run this command again.")
         return
     if not all(map(importlib.util.find_spec, ("venv", "ensurepip"))):
         sys.exit(
@@ -121,7 +121,7 @@ def main(arguments: "list[str]") -> int:  # quoted, so that an old Python gets a
         print(__doc__, end="")
         return 0 if arguments in (["-h"], ["--help"]) else 2
     if sys.version_info < MIN_PYTHON:
-        sys.exit(f"kafkalite needs Python 3.11 or newer, not {VERSIONED}. Try `python3.12 dev.py {arguments[0]}`.")
+        sys.exit(f"kafkalite needs Python 3.14 or newer, not {VERSIONED}. Try `python3.14 dev.py {arguments[0]}`.")
     _, module = COMMANDS[arguments[0]]
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise each process compiles all modules again
     try:

@@ -20,7 +20,6 @@ install_missing() {
     for pair in "$@"; do
         command -v "${pair%%:*}" >/dev/null || packages+=("${pair##*:}")
     done
-    find_python >/dev/null || packages+=(python3 python3-venv)
     if [ "${#packages[@]}" -gt 0 ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
         say "installing ${packages[*]}"
         apt-get update -qq
@@ -31,8 +30,8 @@ install_missing() {
 # Prints the path of the first Python that is new enough and can create virtual environments.
 find_python() {
     local candidate
-    for candidate in python3 python3.{15,14,13,12,11}; do
-        command "$candidate" -c 'import ensurepip, sys, venv; assert sys.version_info >= (3, 11); print(sys.executable)' \
+    for candidate in python3 python3.{14,15}; do
+        command "$candidate" -c 'import ensurepip, sys, venv; assert sys.version_info >= (3, 14); print(sys.executable)' \
             2>/dev/null && return
     done
     return 1
@@ -40,7 +39,7 @@ find_python() {
 
 install_missing unshare:util-linux mount:mount losetup:mount mkfs.ext4:e2fsprogs openssl:openssl kcat:kcat etcd:etcd-server \
     gcc:gcc curl:curl bindfs:bindfs mergerfs:mergerfs
-python=$(find_python) || { echo "Python 3.11 or newer with venv is required: install python3-venv" >&2; exit 1; }
+python=$(find_python) || { echo "Python 3.14 or newer is required, with its module venv" >&2; exit 1; }
 python3() { "$python" "$@"; }  # what the README calls python3
 
 # Pins every later use of pip, also in builds and in tests. It is a URL, because pip splits a path at its spaces.

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.15"]
+        python: ["3.14", "3.15"]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     env:
@@ -35,5 +35,5 @@ jobs:
       - name: Unit tests and integrations
         run: .venv/bin/python -m pytest -q -n auto --any-cost tests/unit tests/integration/contrib
       - name: Lint and types
-        if: ${{ !cancelled() && matrix.python == '3.11' }}
+        if: ${{ !cancelled() && matrix.python == '3.14' }}
         run: .venv/bin/ruff check . && .venv/bin/ruff format --check . && .venv/bin/mypy

@@ -119,5 +119,5 @@ async def follow(
             # The stream is silent. Asking for the result raises if the task has failed, and times out if it still runs.
             with suppress(TimeoutError):
                 await answer.get_result(chat_id).aget(timeout=0)
-    except (errors.TaskFailedError, errors.TaskNotFoundError):
+    except errors.TaskFailedError, errors.TaskNotFoundError:
         yield ServerSentEvent(data=Event("end", "failed"))

@@ -1,13 +1,13 @@
 # From the root of a checkout: docker build -f examples/deploy/Dockerfile --target server -t kafkalite .
 
-FROM python:3.13-slim AS build
+FROM python:3.14-slim AS build
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY kafkalite kafkalite
 RUN python -m venv /opt/kafkalite \
     && /opt/kafkalite/bin/pip install --no-cache-dir '.[cli,wire,kafka,metrics,backup]'
 
-FROM python:3.13-slim AS base
+FROM python:3.14-slim AS base
 COPY --from=build /opt/kafkalite /opt/kafkalite
 COPY examples/deploy/kafkalite.toml /etc/kafkalite/kafkalite.toml
 RUN useradd --uid 10001 --no-create-home kafkalite \

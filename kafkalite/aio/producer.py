@@ -20,6 +20,7 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from functools import partial
+from inspect import markcoroutinefunction
 from itertools import chain
 from typing import Any, Final, Self, TypeVar, Unpack, overload
 
@@ -27,7 +28,7 @@ from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.send_queue import BulkSend, Call, SendQueue
 from kafkalite.aio.serializing import chunk_reader, raw_handle, serialize_record
-from kafkalite.aio.task_sends import OptionalWait, Waiters, let_errors_propagate, starts_when_called
+from kafkalite.aio.task_sends import OptionalWait, Waiters, let_errors_propagate
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
 from kafkalite.api import own_writes
@@ -262,7 +263,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
     def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[SendOptions]
     ) -> Coroutine[Any, Any, RecordMetadata]: ...
-    @starts_when_called
+    @markcoroutinefunction
     def send(
         self,
         topic: Any,
@@ -414,7 +415,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         keys: Iterable[bytes | None] | None = None,
         **options: Unpack[SendManyOptions],
     ) -> Coroutine[Any, Any, OffsetRanges]: ...
-    @starts_when_called
+    @markcoroutinefunction
     def send_many(
         self,
         topic: Any,

@@ -646,7 +646,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         relay = _ProgressRelay(asyncio.get_running_loop(), progress)
         try:
             return await self._context.threads.call(lambda: work(relay), pool=MAINTENANCE)
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             relay.error = ClosedError("the task that started this operation was canceled")
             raise
 

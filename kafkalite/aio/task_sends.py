@@ -9,8 +9,6 @@ An error is taken a moment after it is received, which lets the groups of this p
 """
 
 import asyncio
-import inspect
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
@@ -29,15 +27,6 @@ RETRIEVAL_POLL_SECONDS: Final = 0.1
 """How often to check whether a task's exception was retrieved. asyncio has no callback for that."""
 PROPAGATION_ITERATIONS: Final = 10
 """The iterations of the loop in which an error can reach the program. Each task that it ends on the way takes one."""
-
-
-def starts_when_called(method: F) -> F:
-    """Mark a method as a coroutine function, so that frameworks and mocks await what it returns."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(method)
-    else:
-        vars(method)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
-    return method
 
 
 class SendFailure:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future, wait
 from datetime import datetime, timedelta
 from functools import cached_property, partial
+from inspect import markcoroutinefunction
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack, overload
 
@@ -25,7 +26,7 @@ from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.serializing import raw_handle, serialize_record, serialize_records
-from kafkalite.aio.task_sends import OptionalWait, SendFailure, let_errors_propagate, starts_when_called
+from kafkalite.aio.task_sends import OptionalWait, SendFailure, let_errors_propagate
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.options import TxSendManyOptions, TxSendOptions
@@ -238,7 +239,7 @@ class Transaction(metaclass=AnswersHabits):
     def get(
         self, topic: str, key: bytes | None, *, partition: int | None = None
     ) -> Coroutine[Any, Any, Record[bytes, Raw] | None]: ...
-    @starts_when_called
+    @markcoroutinefunction
     def get(
         self, topic: Any, key: Any, *, partition: int | None = None
     ) -> Coroutine[Any, Any, Record[Any, Any] | None]:
@@ -302,7 +303,7 @@ class Transaction(metaclass=AnswersHabits):
     def send(
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
     ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]: ...
-    @starts_when_called
+    @markcoroutinefunction
     def send(
         self,
         topic: Any,
@@ -386,7 +387,7 @@ class Transaction(metaclass=AnswersHabits):
         keys: Iterable[bytes | None] | None = None,
         **options: Unpack[TxSendManyOptions],
     ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]: ...
-    @starts_when_called
+    @markcoroutinefunction
     def send_many(
         self,
         topic: Any,
@@ -456,7 +457,7 @@ class Transaction(metaclass=AnswersHabits):
             validate=validate,
         )
 
-    @starts_when_called
+    @markcoroutinefunction
     def cancel(
         self, topic: Topic[Any, Any] | BlockingTopic[Any, Any] | str, schedule_id: str, *, missing_ok: bool = False
     ) -> Coroutine[Any, Any, None]:
@@ -482,7 +483,7 @@ class Transaction(metaclass=AnswersHabits):
 
     has_outdated_reads = in_call_queue(sync.Transaction.has_outdated_reads)
 
-    @starts_when_called
+    @markcoroutinefunction
     def apply(self, function: Callable[[sync.Transaction], T]) -> Coroutine[Any, Any, T]:
         """Call a function that was written for the blocking API in a thread, as part of this transaction.
 
@@ -564,7 +565,7 @@ class Transaction(metaclass=AnswersHabits):
         self._check_open()
         return self._sync
 
-    @starts_when_called
+    @markcoroutinefunction
     def send_offsets(
         self,
         offsets: Mapping[TopicPartition, int],

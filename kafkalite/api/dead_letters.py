@@ -178,7 +178,7 @@ def _skipped_topic(store: Store, letters: RawTopic) -> RawTopic | None:
     """Return `TOPIC.skipped`, or None if it does not exist, or cannot because the suffix makes its name too long."""
     try:
         return store.topic(f"{letters.name}.skipped", create=False)
-    except (UnknownTopicError, InvalidTopicError):
+    except UnknownTopicError, InvalidTopicError:
         return None
 
 

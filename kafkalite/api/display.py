@@ -126,5 +126,5 @@ def _shown_time(record: Record[Any, Any]) -> str | int:
     """Return a record's timestamp as text, or in milliseconds if it is after the year 9999, where `datetime` ends."""
     try:
         return record.timestamp.isoformat(" ", "milliseconds")
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return record.timestamp_ms

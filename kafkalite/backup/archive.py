@@ -129,7 +129,7 @@ def decode(bucket: Bucket, name: str, data: bytes | None, *, with_pieces: bool) 
 
     try:
         entry = _unpack(zstandard.ZstdDecompressor().stream_reader(body), with_pieces=with_pieces)
-    except (ValueError, msgpack.UnpackException, zstandard.ZstdError):
+    except ValueError, msgpack.UnpackException, zstandard.ZstdError:
         raise CorruptRecordError(f"{bucket.url}/{name} is malformed, or too large") from None
     if entry.name != name:
         raise CorruptRecordError(f"{bucket.url}/{name} has the contents of {entry.name[:100]!r}")

@@ -140,7 +140,7 @@ class Bucket:
             try:
                 obstore.put(self._store(), name, data, mode="create", use_multipart=False)
                 return True  # noqa: TRY300  (the outcome of the call)
-            except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+            except exceptions.AlreadyExistsError, exceptions.PreconditionError:
                 return False
 
         def put_file() -> bool:

@@ -298,9 +298,7 @@ class _Restore:
             )
         return last
 
-    def _download(
-        self, directory: str, numbers: Iterable[int], sizes: Mapping[int, int]
-    ) -> Generator[Entry, None, None]:
+    def _download(self, directory: str, numbers: Iterable[int], sizes: Mapping[int, int]) -> Generator[Entry]:
         """Yield objects in order, while the next ones are downloaded."""
         pool = ThreadPoolExecutor(DOWNLOADS, "kafkalite-restore")
         names = (name_of(directory, number) for number in numbers)

@@ -197,7 +197,7 @@ def _is_valid(parameter: click.Parameter, text: str) -> bool:
         return text == "-" or os.path.exists(text)  # noqa: PTH110  (`Path` raises for a long name)
     try:
         parameter.type.convert(text, parameter, None)
-    except (click.BadParameter, ValueError):
+    except click.BadParameter, ValueError:
         return False
     is_file_contents = "\n" in text or "-----BEGIN" in text
     return not (isinstance(parameter.type, click.Path) and is_file_contents)

@@ -23,7 +23,7 @@ def is_in_use(store: str) -> bool:
     try:
         with disk.opened(replacement.locate(store).file, write=False) as fd:
             return is_store_open(fd)
-    except (OSError, kafkalite.KafkaliteError):
+    except OSError, kafkalite.KafkaliteError:
         return False  # Opening the store reports what is wrong with it.
 
 
@@ -31,7 +31,7 @@ def measure(opened: kafkalite.Store, *, is_in_use: bool) -> DiskUsage | None:
     """Return a store's disk usage; None on Apache Kafka, or if the user may not describe the cluster."""
     try:
         usage = opened.admin.disk_usage()
-    except (UnsupportedError, StorePermissionError):
+    except UnsupportedError, StorePermissionError:
         return None
 
     if is_in_use:

@@ -275,7 +275,7 @@ def complete_names(
     try:
         with open_store(store) as opened:
             return [CompletionItem(name) for name in names_of(opened) if name.startswith(incomplete)]
-    except (kafkalite.KafkaliteError, CommandFailedError):
+    except kafkalite.KafkaliteError, CommandFailedError:
         return []
 
 

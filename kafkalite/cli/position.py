@@ -134,7 +134,7 @@ def _parse_time(text: str, word: str) -> PositionSpec:
             timestamp_ms = int(word) if len(word) > MS_DIGITS else 1000 * int(word)
             return PositionSpec(text, "time", datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=timestamp_ms))
         time = datetime.fromisoformat(word)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             f"{text!r} is not a time: use @2013-01-01T05:00 (UTC), @1357016400000 (ms), or @-1h (before now)"
         ) from None

@@ -291,7 +291,7 @@ def unbase64(text: bytes | str) -> bytes:
     """Decode base64; raises `FormatError`."""
     try:
         return ExactBytes(base64.b64decode(text, validate=True))
-    except (TypeError, ValueError):  # binascii's is a ValueError
+    except TypeError, ValueError:  # binascii's is a ValueError
         raise FormatError(f"{str(text)[:40]!r} is not base64") from None
 
 

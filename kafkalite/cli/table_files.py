@@ -93,4 +93,4 @@ def _read_csv(source: Any, delimiter: str) -> pa.Table:
             return text if would_lose_characters else values
         return text if values.type in (pa.string(), pa.null()) else values
 
-    return pa.table(list(map(lossless_column, typed.columns, texts.columns)), names=typed.column_names)
+    return pa.table(list(map(lossless_column, typed.columns, texts.columns, strict=False)), names=typed.column_names)

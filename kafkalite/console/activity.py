@@ -64,7 +64,7 @@ class Sampler:
     def _disk_usage(self) -> DiskUsage | None:
         try:
             return self._store.admin.disk_usage()
-        except (StorePermissionError, UnsupportedError):
+        except StorePermissionError, UnsupportedError:
             return None
 
     def _stats(self) -> Stats | None:

@@ -221,5 +221,5 @@ def _fields(data: bytes | None) -> dict[str, msgspec.Raw]:
         if data[:1].isascii():
             return _decode_object(data)
         return _decode_object(full_text(data, "msgpack")["text"])
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return {}

@@ -113,7 +113,7 @@ class Queries:
             child = await self._start()
         return child
 
-    async def run(self, query: str, *, is_confirmed: bool = False) -> AsyncGenerator[str, None]:
+    async def run(self, query: str, *, is_confirmed: bool = False) -> AsyncGenerator[str]:
         """Yield the lines that the process prints. Closing the iterator stops the process."""
         try:
             child = await self._take()

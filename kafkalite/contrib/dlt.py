@@ -440,7 +440,7 @@ class _Loads:
                     marker.start += 1
                 seen = marker
                 self._staging.delete_records({0: marker.start})
-        except (OffsetConflictError, OffsetOutOfRangeError):
+        except OffsetConflictError, OffsetOutOfRangeError:
             # These errors are expected if another run has published the batch, and so has changed the load marker.
             self._store.flush()
             if _LoadMarker(**self.get("marker")) == seen:

@@ -212,7 +212,7 @@ def _logical(schema: Any, read: _Read) -> _Read:
             if name == "decimal":  # fastavro would round it to the precision
                 return Decimal(f"{int.from_bytes(stored, 'big', signed=True)}E{-schema.get('scale', 0)}")
             return convert(stored, schema, None)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             return OutOfRange(stored, str(name))
 
     return read_logical

@@ -25,7 +25,7 @@ def fits(value: Any, shape: Any) -> bool:
     if type(shape) is tuple:
         if type(value) not in (tuple, list) or len(value) != len(shape):
             return False
-        return all(map(fits, value, shape))
+        return all(map(fits, value, shape, strict=False))
 
     if type(shape) is list:
         if type(value) not in (tuple, list):

@@ -129,7 +129,7 @@ def _check_defaults(names: Mapping[str, Any]) -> None:
                     raise ValueError(
                         f"the default {field['default']!r:.100} of {name}.{field['name']} is not of its type"
                     )
-            except (TimeoutError, RecursionError):
+            except TimeoutError, RecursionError:
                 raise ValueError(f"the defaults of {name} are too complex to check: use smaller ones") from None
 
 

@@ -260,7 +260,7 @@ class _Translator:
                 target = _follow_pointer(target, unquote(fragment))
             elif fragment:
                 target = self._by_uri[f"{self._scopes[id(target)].base}#{fragment}"]
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             raise ValueError(f"the $ref {reference!r} cannot be resolved: fix it, or add a reference") from None
 
         if id(target) not in self._scopes:

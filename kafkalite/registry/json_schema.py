@@ -108,7 +108,7 @@ class _Proof:
     def _is_same(self, first: Constraint, second: Constraint) -> bool:
         if (first.keyword, len(first.nodes), first.value) != (second.keyword, len(second.nodes), second.value):
             return False
-        return all(map(self._is_same_node, first.nodes, second.nodes))
+        return all(map(self._is_same_node, first.nodes, second.nodes, strict=False))
 
     def _is_same_node(self, first: SchemaNode, second: SchemaNode) -> bool:
         return self._prove_once((first, second), self._differences(first, second)) is None
@@ -116,7 +116,7 @@ class _Proof:
     def _differences(self, first: SchemaNode, second: SchemaNode) -> Iterator[str]:
         if (first is ANYTHING) != (second is ANYTHING) or len(first.constraints) != len(second.constraints):
             yield "they differ"
-        elif not all(map(self._is_same, first.constraints, second.constraints)):
+        elif not all(map(self._is_same, first.constraints, second.constraints, strict=False)):
             yield "a constraint differs"
 
     def _follows(self, goal: Constraint, premises: Premises) -> str | None:
@@ -234,7 +234,9 @@ class _Proof:
 
     def _is_wider_conditional(self, goal: Constraint, premise: Constraint) -> bool:
         """Return whether the goal's `if` equals the premise's, and its `then` and `else` accept at least as much."""
-        return self._is_subset(goal.nodes[0], premise.nodes[0]) and all(map(self._is_subset, premise.nodes, goal.nodes))
+        return self._is_subset(goal.nodes[0], premise.nodes[0]) and all(
+            map(self._is_subset, premise.nodes, goal.nodes, strict=False)
+        )
 
     def _is_wider_count(self, goal: Constraint, premise: Constraint) -> bool:
         """Return whether a `contains` goal follows from a `contains` premise."""

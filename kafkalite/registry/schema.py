@@ -101,7 +101,7 @@ def references(fields: Fields) -> list[Reference]:
     """Return a schema's references. Raises `ApiError`."""
     try:
         parsed = [Reference(sent["name"], sent["subject"], sent["version"]) for sent in fields.get("references", ())]
-    except (TypeError, KeyError):
+    except TypeError, KeyError:
         reject("a reference needs the fields name, subject and version")
     for name, subject, version in parsed:
         if not (isinstance(name, str) and isinstance(subject, str) and type(version) is int):
@@ -148,7 +148,7 @@ def difference(
     schemas = [_parse(fields, dependencies_of(fields)) for fields in (reader, writer)]
     try:
         message: str | None = LANGUAGES[kind].difference(*schemas, is_timed_out)
-    except (TypeError, AttributeError, LookupError, RecursionError):
+    except TypeError, AttributeError, LookupError, RecursionError:
         return "the schemas cannot be compared: they have parts that are not valid"
     return message
 

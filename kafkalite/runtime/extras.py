@@ -13,7 +13,7 @@ MIN_VERSIONS: Final = {
     "cli": {"click": "8.1", "rich-click": "1.9", "rich": "13.9", "prompt-toolkit": "3.0.43", "watchfiles": "1.0"},
     "metrics": {"prometheus-client": "0.20"},
     "kafka": {"confluent-kafka": "2.16"},
-    "sql": {"duckdb": "2.0", "pyarrow": "20"},
+    "sql": {"duckdb": "2.0", "pyarrow": "22"},
     "registry": {
         "fastavro": "1.9",
         "jsonschema-rs": "0.66",
@@ -25,7 +25,7 @@ MIN_VERSIONS: Final = {
     "wire": {"crc32c": "2.7", "cramjam": "2.9", "google-re2": "1.1", "lz4": "4.3", "scramp": "1.4.5"},
     "backup": {"obstore": "0.12"},
     "django": {"django": "5.2", "django-tasks": "0.12"},
-    "dlt": {"dlt": "1.31"},
+    "dlt": {"dlt": "1.34"},
     "eventsourcing": {"eventsourcing": "9.5.6"},
     "opentelemetry": {"opentelemetry-api": "1.27"},
     "sentry": {"sentry-sdk": "2.20"},

@@ -282,7 +282,7 @@ class QueryClaim:
             with self._producer.transaction() as transaction:
                 self._check_not_fenced()
                 yield transaction
-        except (ClosedError, TransactionStateError):
+        except ClosedError, TransactionStateError:
             self._check_not_fenced()
             raise
 

@@ -329,7 +329,7 @@ class RecordOutput:
         # The longest key and the longest value are an upper bound, which usually spares measuring each record.
         size = sum(max(map(len, filter(None, column)), default=0) for column in (keys, values))
         if size > self._max_bytes or any(headers):
-            size = max(map(record_size, keys, values, headers))
+            size = max(map(record_size, keys, values, headers, strict=False))
         if size > self._max_bytes:
             raise QueryError(f"the result has {size} bytes, but the target has max_message_bytes={self._max_bytes}")
 

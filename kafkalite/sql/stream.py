@@ -189,7 +189,7 @@ class TopicStream:
                 if self._unread.get(partition, -1) not in offsets:
                     first = next(read_ranges(self._raw, {partition: offsets[:-PROBE_OFFSETS]}), None)
                     self._unread[partition] = -1 if first is None else first.offsets[-1]
-        except (CorruptRecordError, OffsetOutOfRangeError):  # `poll` reports it
+        except CorruptRecordError, OffsetOutOfRangeError:  # `poll` reports it
             return []
         return [partition for partition, offsets in ranges.items() if self._unread[partition] not in offsets]
 

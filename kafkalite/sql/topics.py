@@ -133,7 +133,7 @@ def referenced_topics(store: Store, tokens: Iterable[str]) -> list[str]:
 def _exists(store: Store, name: str) -> bool:
     try:
         store.topic(name, create=False)
-    except (UnknownTopicError, InvalidTopicError, StorePermissionError):
+    except UnknownTopicError, InvalidTopicError, StorePermissionError:
         return False
     return True
 

@@ -325,7 +325,7 @@ def _add_batches(
             # The cleaner may have moved the batch, which the caller finds out by trying again.
             if not is_damaged:
                 raise
-        except (CorruptRecordError, UnsupportedError):
+        except CorruptRecordError, UnsupportedError:
             is_damaged = True
 
         end = row.last_offset + 1

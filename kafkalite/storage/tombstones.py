@@ -56,6 +56,6 @@ def _has_only_tombstones(append: Append) -> bool:
 
     try:
         _, columns = batch.opened(append.batch, with_headers=False)
-    except (CorruptRecordError, RecordTooLargeError, UnsupportedError):
+    except CorruptRecordError, RecordTooLargeError, UnsupportedError:
         return False  # Compaction could not read the batch either.
     return None not in columns.keys and all(value is None for value in columns.values)

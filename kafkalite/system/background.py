@@ -60,17 +60,6 @@ def _interruptible(wait: Callable[[], T]) -> T:
         raise
 
 
-def get_within(queue: "SimpleQueue[T]", seconds: float | None) -> T:
-    """Return the next item, for the only consumer of a queue; raises `Empty` after `seconds`.
-
-    After an item was taken, `get` wakes once without one. If its timeout has passed by then, CPython 3.11 waits
-    forever. `get_nowait` consumes that wake-up.
-    """
-    with contextlib.suppress(Empty):
-        return queue.get_nowait()
-    return queue.get(timeout=seconds)
-
-
 def _run_task(task: Callable[[], object]) -> None:
     try:
         task()
@@ -215,7 +204,7 @@ class BackgroundThread:
     def _next_submitted(self, seconds: float, worker: greenlets.GreenletWorker | None) -> _Task:
         """Return the next submitted task; raises `Empty` after `seconds`."""
         if worker is None:
-            return get_within(self._submitted, seconds)
+            return self._submitted.get(timeout=seconds)
 
         # A wait inside the queue would block all greenlets.
         deadline = clock.Deadline(seconds)

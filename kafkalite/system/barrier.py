@@ -56,7 +56,7 @@ def _find_fence() -> Callable[[], object]:
     else:
         try:
             fence = partial(ctypes.PyDLL("libatomic.so.1").atomic_thread_fence, _MEMORY_ORDER_SEQ_CST)
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             interrupts.reraise()
             fence = _futex_fence()
     return fence

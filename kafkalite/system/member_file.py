@@ -258,7 +258,7 @@ class MemberFiles:
             return None
         try:
             fd = disk.open_file(Path(name), write=True, directory=directory.fd)
-        except (FileNotFoundError, StorePermissionError):
+        except FileNotFoundError, StorePermissionError:
             # A file that another user is still creating does not have its final permissions yet.
             return None
 

@@ -50,7 +50,7 @@ def is_foreign(path: Path, access: FileAccess) -> bool:
     """Return whether a file belongs to another user, and is either not writable or more accessible than `access`."""
     try:
         file_access = disk.access_of(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     if native.user_id() in (ROOT_UID, file_access.uid):
         return False

@@ -190,7 +190,7 @@ class Wakeup:
             # The caller's commit has succeeded, so a failure to wake readers must not be reported as its error.
             try:
                 self._send(armed_flags)
-            except (OSError, ValueError, ImportError, KafkaliteError):
+            except OSError, ValueError, ImportError, KafkaliteError:
                 interrupts.reraise()
 
     def notify_groups(self, epoch_cells: Iterable[int]) -> None:
@@ -226,7 +226,7 @@ class Wakeup:
                     is_listening = native.send(pipe.fd, message, MAX_UNREAD_BYTES)
                 if not is_listening:
                     _unlink_endpoint(self.page, directory.fd, name)
-            except (OSError, ValueError, KafkaliteError):  # The endpoint may just have been removed.
+            except OSError, ValueError, KafkaliteError:  # The endpoint may just have been removed.
                 interrupts.reraise()
 
     def _list_endpoints(self, directory_fd: int) -> _Listing:

@@ -90,7 +90,7 @@ class Monitor:
         def perform() -> None:
             try:
                 duty()
-            except (ClosedError, OffsetConflictError):
+            except ClosedError, OffsetConflictError:
                 pass  # The pool is stopping, or the next round will see what has changed.
             except KafkaliteError as error:
                 rarely.warning("the pool cannot %s now: %s", purpose, error)

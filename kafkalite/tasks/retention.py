@@ -125,7 +125,7 @@ def _is_outdated(deletion: ScheduledRecord[bytes, Any], ttl: timedelta) -> bool:
     """Return whether a deletion was scheduled for another retention."""
     try:
         finished_ms = _finished_ms(deletion)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return False  # Someone else has scheduled this record.
     scheduled_ttl_ms = deletion.deliver_at_ms - finished_ms
     return 0 <= finished_ms <= deletion.deliver_at_ms and scheduled_ttl_ms != ttl // MILLISECOND
@@ -137,7 +137,7 @@ def _move_deletions(topics: TaskTopics, deletions: list[ScheduledRecord[bytes, A
             for deletion in deletions:
                 tx.cancel(topics.arguments, deletion.schedule_id)
                 expire_arguments(topics, tx, deletion.key, _finished_ms(deletion), ttl)
-    except (NotScheduledError, OverflowError):
+    except NotScheduledError, OverflowError:
         # One of them is invalid or gone. It must not be scheduled again, because its task may have been retried.
         if len(deletions) > 1:
             for deletion in deletions:

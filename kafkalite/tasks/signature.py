@@ -410,7 +410,7 @@ def _models(value: Any, path: str) -> Iterator[tuple[str, Any]]:
 def _dropped_fields(sent: Any, kept: Any) -> set[str]:
     """Return the names that one JSON value has, at any depth, and another one lacks and has not renamed."""
     if isinstance(sent, list) and isinstance(kept, list):
-        return set().union(*map(_dropped_fields, sent, kept))
+        return set().union(*map(_dropped_fields, sent, kept, strict=False))
     if not (isinstance(sent, dict) and isinstance(kept, dict)):
         return set()
 

@@ -207,7 +207,7 @@ class TaskTopics:
             return None
         try:
             return msgspec.json.decode(record.value, type=kind)
-        except (ValueError, msgspec.MsgspecError):
+        except ValueError, msgspec.MsgspecError:
             return None
 
     def set_entry(self, tx: Transaction, key: tuple[str, ...], value: object, ttl: timedelta | None = None) -> None:

@@ -3,6 +3,7 @@
 If the lifespan yields a value, the handler gets that as its second argument.
 """
 
+import annotationlib
 import ast
 import inspect
 import math
@@ -354,15 +355,9 @@ def _signature_of(function: Callable[..., object]) -> inspect.Signature | None:
 
     For a decorated function, it is the wrapper's signature, because a decorator may supply or convert arguments.
     """
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        import annotationlib  # noqa: PLC0415
-
-        # By default, an annotation that is imported only for type checkers would raise `NameError`.
-        options["annotation_format"] = annotationlib.Format.STRING
-
     try:
-        signature = inspect.signature(function, follow_wrapped=False, **options)
+        # By default, an annotation that is imported only for type checkers would raise `NameError`.
+        signature = inspect.signature(function, follow_wrapped=False, annotation_format=annotationlib.Format.STRING)
     except ValueError:
         return None
 
@@ -373,7 +368,7 @@ def _signature_of(function: Callable[..., object]) -> inspect.Signature | None:
 
     try:
         return inspect.signature(function, follow_wrapped=False, eval_str=True)
-    except (NameError, AttributeError, SyntaxError, TypeError):
+    except NameError, AttributeError, SyntaxError, TypeError:
         # Some annotation is valid only for type checkers.
         return signature
 

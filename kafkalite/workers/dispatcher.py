@@ -12,7 +12,7 @@ from kafkalite.api.store import Store
 from kafkalite.config import MIB
 from kafkalite.errors import DeliveryError, OffsetOutOfRangeError
 from kafkalite.runtime.noop import always
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import clock, lifecycle
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.executors import Executor
 from kafkalite.workers.failures import AttemptFailure, PoolFailure
@@ -186,7 +186,7 @@ class Dispatcher:
         ended = self._handler.ended
         if self._running and seconds:
             with suppress(Empty):
-                self._apply_outcome(background.get_within(ended, seconds))
+                self._apply_outcome(ended.get(timeout=seconds))
         while not ended.empty():
             self._apply_outcome(ended.get())
 

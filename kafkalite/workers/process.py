@@ -100,7 +100,7 @@ class WorkerProcess:
         except InterruptedError:
             # This is Ctrl-C on Windows, which the pool's handler has recorded.
             pass
-        except (EOFError, OSError):
+        except EOFError, OSError:
             # The pipe is closed, but the process may still be shutting down.
             interrupts.reraise()
             self._has_closed_pipe = True

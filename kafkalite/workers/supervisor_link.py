@@ -88,7 +88,7 @@ class SupervisorLink:
         try:
             while True:
                 self._handle_message(self._connection.recv())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             interrupts.reraise()
             self.abort()
             self._responses.put(None)

@@ -11,12 +11,11 @@ blocking code ends normally if the block ends before the kill.
 """
 
 import asyncio
-import gc
 import itertools
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -287,8 +286,4 @@ def describe_hang(attempt: Attempt, seat_index: int) -> Hang:
 
 def _attempt_of(task: "asyncio.Task[object]") -> Attempt | None:
     """Return the attempt that a task runs, or that has created it."""
-    # `Task.get_context` needs Python 3.12.
-    for referent in gc.get_referents(task):
-        if isinstance(referent, Context):
-            return referent.get(current_attempt)
-    return None
+    return task.get_context().get(current_attempt)

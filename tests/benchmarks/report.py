@@ -181,7 +181,10 @@ def markdown(outcome: Report) -> str:
     headings, *lines = outcome.table()
     widths = [max(map(len, column)) for column in zip(headings, *lines, strict=True)]
     rule = ["-" * widths[0], *(f"{'-' * (width - 1)}:" for width in widths[1:])]
-    table = [[line[0].ljust(widths[0]), *map(str.rjust, line[1:], widths[1:])] for line in (headings, rule, *lines)]
+    table = [
+        [line[0].ljust(widths[0]), *map(str.rjust, line[1:], widths[1:], strict=False)]
+        for line in (headings, rule, *lines)
+    ]
     return "\n\n".join(("\n".join(f"| {' | '.join(line)} |" for line in table), *outcome.notes())) + "\n"
 
 

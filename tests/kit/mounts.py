@@ -13,7 +13,6 @@ and torn down in the parent, so they see neither the mounts nor the objects that
 """
 
 import contextlib
-import ctypes
 import functools
 import os
 import signal
@@ -66,9 +65,7 @@ def in_mount_namespace(function: Callable[P, T]) -> Callable[P, T]:
 
 def _enter_namespace() -> None:
     global _is_private  # noqa: PLW0603  (a property of the process)
-    libc = ctypes.CDLL(None, use_errno=True)  # `os.unshare` requires Python 3.12.
-    if libc.unshare(CLONE_NEWNS) != 0:
-        raise OSError(ctypes.get_errno(), "cannot create a mount namespace")
+    os.unshare(CLONE_NEWNS)
     _is_private = True
     # Without this, new mounts could still propagate to the parent's namespace.
     mount("--make-rprivate", "/")

@@ -450,7 +450,7 @@ class Machine:
     def _path_identity(self, path: Path) -> tuple[int, int] | None:
         try:
             status = path.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         with self._lock:
             inode = INDEX_INODE if _DERIVED.search(path.name) else self._inode(status)

@@ -89,7 +89,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "formats.records": "the native payload is msgpack of columns",
         "storage": "rows of the index, records of the internal logs",
     },
-    "annotationlib": {"workers.arguments": "reads a handler's annotations; in the standard library since Python 3.14"},
+    "annotationlib": {"workers.arguments": "reads a handler's annotations"},
     "gevent": {"system.greenlets": "imported only if the application has patched the process"},
     "greenlet": {"system.greenlets": "as `gevent`"},
     "xxhash": {"formats.records": "the checksum of native batches"},

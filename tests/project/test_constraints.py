@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 LINES = [line for line in (ROOT / ".ci" / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
 ENVIRONMENTS = [
     {"python_version": f"3.{minor}", "python_full_version": f"3.{minor}.0", "sys_platform": platform}
-    for minor, platform in product(range(11, 16), ("linux", "darwin", "win32"))
+    for minor, platform in product((14, 15), ("linux", "darwin", "win32"))
 ]
 
 
@@ -47,6 +47,6 @@ def test_each_requirement_is_pinned_within_its_range(environment: dict[str, str]
             assert versions[canonicalize_name(requirement.name)] in requirement.specifier, requirement
 
 
-def test_a_newer_python_gets_a_django_that_has_tasks() -> None:
-    versions = pinned_versions({"python_version": "3.13", "python_full_version": "3.13.0"})
+def test_the_pinned_django_has_tasks() -> None:
+    versions = pinned_versions({"python_version": "3.14", "python_full_version": "3.14.0"})
     assert versions["django"] in Requirement("django>=6").specifier

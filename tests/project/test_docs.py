@@ -331,7 +331,7 @@ def is_running(pid: str) -> bool:
     """Whether there is such a process; one that only waits to be collected has ended."""
     try:
         return Path("/proc", pid, "stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

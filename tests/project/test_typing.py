@@ -41,7 +41,7 @@ def test_mypy_strict_accepts_the_program_and_rejects_its_errors(program: Path, t
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.stem)
 def test_pyright_strict_accepts_the_program_and_rejects_its_errors(program: Path, tmp_path: Path) -> None:
     (tmp_path / "use.py").write_text(program.read_text().replace("type: ignore", "checked"))
-    settings = {"include": ["use.py"], "typeCheckingMode": "strict", "extraPaths": [str(HOME)], "pythonVersion": "3.11"}
+    settings = {"include": ["use.py"], "typeCheckingMode": "strict", "extraPaths": [str(HOME)], "pythonVersion": "3.14"}
     (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
     command = [sys.executable, "-m", "pyright", "--pythonpath", sys.executable, "--outputjson", "-p", str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -162,7 +162,7 @@ class Fetcher:
 
             try:
                 next_records = self._take(partition, limit, ends, deadline, timer)
-            except (KafkaTimeoutError, OutcomeUnknownError):
+            except KafkaTimeoutError, OutcomeUnknownError:
                 # The commit of a dead letter ran out of time. The next call resolves its outcome.
                 if self._session.backend.is_remote and deadline.passed():
                     return None

@@ -67,7 +67,7 @@ class _Loop:
 
 def _delivered_indexes(items: Sequence[Any], delivered: Sequence[Any]) -> Sequence[int]:
     """Return where each item was in the list that the group has delivered. The result is empty if that is unknown."""
-    if len(items) == len(delivered) and all(map(is_, items, delivered)):
+    if len(items) == len(delivered) and all(map(is_, items, delivered, strict=False)):
         return range(len(items))
 
     # The program has changed the list, as `sort` does. Only records tell where they were: by their first three fields.

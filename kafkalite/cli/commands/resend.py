@@ -134,7 +134,7 @@ def _formats_of(opened: kafkalite.Store, topic: str) -> tuple[str, str]:
     """Return the formats of a dead letter's source, which may be gone."""
     try:
         return opened.topic(topic, create=False).formats
-    except (UnknownTopicError, InvalidTopicError, StorePermissionError):
+    except UnknownTopicError, InvalidTopicError, StorePermissionError:
         return recorded.RAW, recorded.RAW
 
 

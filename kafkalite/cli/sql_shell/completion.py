@@ -70,7 +70,7 @@ class SqlCompleter(Completer):
 
     async def get_completions_async(
         self, document: Document, complete_event: CompleteEvent
-    ) -> AsyncGenerator[Completion, None]:
+    ) -> AsyncGenerator[Completion]:
         """Yield the completions without blocking the event loop."""
         loop = asyncio.get_running_loop()
         for completion in await loop.run_in_executor(self._thread, self.get_completions, document, complete_event):
@@ -90,7 +90,7 @@ class SqlCompleter(Completer):
         try:
             with self._connect() as store:
                 return list(self._completions(store, before, statement))
-        except (KafkaliteError, OSError):  # running the statement reports the error
+        except KafkaliteError, OSError:  # running the statement reports the error
             return []
 
     def _completions(self, store: Store, before: str, statement: str) -> Iterator[Completion]:

@@ -87,7 +87,7 @@ class Shell:
                 try:
                     self._completer.clear_cache()
                     self._handle(self._prompt.prompt())
-                except (Terminated, BrokenPipeError):
+                except Terminated, BrokenPipeError:
                     raise
                 except KeyboardInterrupt:
                     pass

@@ -18,7 +18,7 @@ if __name__ == "__main__":
             soft = value if hard == resource.RLIM_INFINITY else min(value, hard)
             try:
                 resource.setrlimit(kind, (soft, hard))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return False
             return True
 

@@ -129,7 +129,7 @@ class _Converters:
         if special is not None:
             try:
                 return special(message)
-            except (ValueError, ArithmeticError):
+            except ValueError, ArithmeticError:
                 return OutOfRange(self._for_message(descriptor)(message, allowance), descriptor.full_name)
         if descriptor not in self._by_type:
             self._by_type[descriptor] = self._for_message(descriptor)

@@ -66,7 +66,7 @@ def check(
 
     largest = 0
     if len(data) > min(max_record_bytes, max_compressed_bytes):
-        largest = max(map(limits.record_size, keys or repeat(None), values, headers or repeat(None)))
+        largest = max(map(limits.record_size, keys or repeat(None), values, headers or repeat(None), strict=False))
     if header.codec and max_compressed_bytes < largest <= max_record_bytes:
         raise RecordTooLargeError(
             f"a compressed record of {largest} bytes exceeds max_decompressed_message_bytes={max_compressed_bytes}: "

@@ -55,7 +55,7 @@ def split_for_lookups(envelope: Envelope, columns: native.Columns) -> list[Seale
 def _ends_of_parts(columns: native.Columns) -> Iterator[int]:
     """Yield the index after the last record of each part."""
     if any(columns.headers):
-        record_sizes = map(limits.record_size, columns.keys, columns.values, columns.headers)
+        record_sizes = map(limits.record_size, columns.keys, columns.values, columns.headers, strict=False)
         sizes = [size + _FRAMING_BYTES for size in record_sizes]
     else:
         records = zip(columns.keys, columns.values, strict=True)

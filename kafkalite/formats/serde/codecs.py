@@ -250,7 +250,7 @@ def _described(annotation: Any) -> inspect.Type:
         return inspect.LiteralType(tuple(value.value if isinstance(value, Enum) else value for value in values))
     try:
         return inspect.type_info(annotation)
-    except (TypeError, NameError):  # Pydantic supports more types than msgspec
+    except TypeError, NameError:  # Pydantic supports more types than msgspec
         return inspect.AnyType()
 
 
@@ -296,7 +296,7 @@ def tagged_union(tp: Any) -> TaggedUnion | None:
     if union is not None:
         return union
 
-    named_members = list(map(_named_member, parts, described))
+    named_members = list(map(_named_member, parts, described, strict=False))
     clash = _clash(named_members)
     if clash is not None:
         raise TypeError(f"{clash}: rename one, or give each class a Literal field with its own value")

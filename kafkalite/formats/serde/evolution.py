@@ -75,7 +75,7 @@ class UntaggedReader:
         """Return the fields of a record if it is a JSON object without the union's tag."""
         try:
             fields = codecs.split_fields(data)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             return None
         if self._union is None:
             return None
@@ -222,7 +222,7 @@ def _type_of(fields: dict[str, msgspec.Raw]) -> str:
     """Return the `type` of a record, or an empty string if that is missing or is not valid text."""
     try:
         return msgspec.json.decode(fields[codecs.TYPE_FIELD], type=str)
-    except (KeyError, msgspec.MsgspecError, ValueError):
+    except KeyError, msgspec.MsgspecError, ValueError:
         return ""
 
 

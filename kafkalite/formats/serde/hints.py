@@ -47,7 +47,7 @@ def expand(tp: Any, bound: Mapping[Any, Any] | None = None, outer: tuple[Any, ..
     if _is_alias(tp) and origin not in outer:
         arguments = dict(zip(origin.__type_params__, expanded, strict=False))
         return expand(origin.__value__, arguments, (*outer, origin))
-    if all(map(is_, args, expanded)):
+    if all(map(is_, args, expanded, strict=False)):
         return tp
     generic: Any = Union if is_union(tp) else origin
     return generic[expanded] if len(expanded) > 1 else generic[expanded[0]]

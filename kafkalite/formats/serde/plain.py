@@ -114,14 +114,14 @@ class StrSerde(Immutable):
         """Encode each value."""
         try:
             return list(map(_encode_text, values))
-        except (TypeError, UnicodeEncodeError):
+        except TypeError, UnicodeEncodeError:
             return [self.serialize(value) for value in values]
 
     def deserialize_many(self, datas: Sequence[bytes | None], /) -> list[str]:
         """Decode each element."""
         try:
             return list(map(bytes.decode, datas))  # type: ignore[arg-type]  # a null raises TypeError
-        except (TypeError, UnicodeDecodeError):
+        except TypeError, UnicodeDecodeError:
             return [self.deserialize(data) for data in datas]
 
 
@@ -167,7 +167,7 @@ class IntSerde(Immutable):
         """Unpack each element."""
         try:
             return list(chain.from_iterable(map(_LONG.unpack, datas)))  # type: ignore[arg-type]  # null: TypeError
-        except (TypeError, struct.error):
+        except TypeError, struct.error:
             return [self.deserialize(data) for data in datas]
 
 

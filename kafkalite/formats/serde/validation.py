@@ -73,7 +73,7 @@ def _shown(value: Any, other: Any) -> str:
     if value is _MISSING:
         return "missing"
     text = _text(value)
-    common_length = sum(takewhile(bool, map(eq, text, _text(other))))
+    common_length = sum(takewhile(bool, map(eq, text, _text(other), strict=False)))
     start = max(0, common_length - _CONTEXT)
     end = start + 2 * _CONTEXT
     before = "..." if start > 0 else ""
@@ -92,7 +92,7 @@ def _text(value: Any) -> str:
 def _is_equal(value: Any, other: Any) -> bool:
     try:
         return bool(value == other or (value != value and other != other))  # noqa: PLR0124  (NaN)
-    except (TypeError, ValueError, ArithmeticError):  # such as an array, whose comparison has no truth value
+    except TypeError, ValueError, ArithmeticError:  # such as an array, whose comparison has no truth value
         return False
 
 

@@ -81,7 +81,7 @@ def read_declaration(store: StoreReader, name: str, topic_id: str) -> Declaratio
     """Return the stored types of a topic, unless they were stored for an earlier topic with its name."""
     try:
         topic = store.topic(TOPIC, create=False)
-    except (UnknownTopicError, StorePermissionError):  # for a user who may not see them, columns are inferred
+    except UnknownTopicError, StorePermissionError:  # for a user who may not see them, columns are inferred
         return None
 
     # Read past the current end: compaction may remove a record as soon as its key has a later one.

@@ -145,7 +145,7 @@ class Schemas:
                 return _PARSERS[kind](registered, dependencies)
             with Extra(f"decoding {kind.title()}", "registry", *_PACKAGES[kind]):
                 return _PARSERS[kind](registered, dependencies)
-        except (UnreadableError, UnsupportedError, OSError, MemoryError):  # these may be temporary
+        except UnreadableError, UnsupportedError, OSError, MemoryError:  # these may be temporary
             raise
         except Exception as error:  # noqa: BLE001  (each parser has its own errors)
             return f"schema {schema_id} is not valid: {error}"

@@ -338,7 +338,7 @@ class OwnedPartitions:
         else:
             try:
                 fetched = reader.log.next_records(max_records)
-            except (OffsetOutOfRangeError, UnknownTopicError):
+            except OffsetOutOfRangeError, UnknownTopicError:
                 # The records or the topic were removed since the lookup. The next call of `ready` handles that.
                 return None
             if fetched is None or fetched.envelope.is_control:

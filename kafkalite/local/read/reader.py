@@ -102,7 +102,7 @@ class LocalReader:
         self._taken = None
         try:
             return decode(self._next(timeout))
-        except (KafkaliteError, StopIteration):
+        except KafkaliteError, StopIteration:
             raise
         except BaseException:
             # After an interruption such as Ctrl-C, the caller has not received the records, so it must get them again.

@@ -1118,6 +1118,6 @@ def _unpack_locks(row: bytes | None) -> list[AcquisitionLock]:
                 # The lock times out instead of being dropped, so that its delivery counts.
                 until_ms = _EXPIRED_MS
             locks.append(AcquisitionLock(first, last, delivery_count, owner, until_ms, is_excused, since_ms))
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return []
     return locks

@@ -48,7 +48,7 @@ from kafkalite.network.protocol.extension import error_of
 from kafkalite.network.protocol.request_header import RequestHeader
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import Outage
-from kafkalite.system import clock, descriptors, disk, network
+from kafkalite.system import clock, descriptors, disk
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline
@@ -533,8 +533,7 @@ class ClusterConnection:
 
             if self._tls is not None:
                 try:
-                    with network.starting_tls():
-                        connected = self._tls.wrap_socket(connected, server_hostname=address[0])
+                    connected = self._tls.wrap_socket(connected, server_hostname=address[0])
                     on_error.enter_context(connected)
                 except ssl.SSLCertVerificationError as error:
                     raise AuthenticationError(

@@ -36,7 +36,6 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite.network.replication.secret import Secret
 from kafkalite.system import clock, descriptors, disk
-from kafkalite.system.network import starting_tls
 
 HELLO: Final = b"H"
 REFUSED: Final = b"R"
@@ -189,10 +188,9 @@ def connect(address: tuple[str, int], timeout: float, secret: Secret | None = No
     """Connect to a host; a call on the connection then fails after `timeout` seconds without progress."""
     descriptors.fill_standard()
     connected = socket.create_connection(address, timeout)
-    with starting_tls():
-        if secret is not None:
-            connected = secret.connecting().wrap_socket(connected)
-        return ReplicationConnection(connected, timeout)
+    if secret is not None:
+        connected = secret.connecting().wrap_socket(connected)
+    return ReplicationConnection(connected, timeout)
 
 
 def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> ReplicationConnection:
@@ -201,8 +199,7 @@ def accept(accepted: socket.socket, timeout: float, secret: Secret | None) -> Re
     if secret is None:
         _refuse_other_user(accepted, is_listening=False)
     else:
-        with starting_tls():
-            accepted = secret.accepting().wrap_socket(accepted, server_side=True)
+        accepted = secret.accepting().wrap_socket(accepted, server_side=True)
     return ReplicationConnection(accepted, timeout)
 
 

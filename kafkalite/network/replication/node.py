@@ -251,7 +251,7 @@ class ReplicationNode:
             epoch = hello.epoch
             if self._accepts(connection, hello):
                 self._follow(connection, hello.epoch)
-        except (OSError, ValueError, LookupError, TypeError):  # a lost connection, or a malformed message
+        except OSError, ValueError, LookupError, TypeError:  # a lost connection, or a malformed message
             if self._session is connection:
                 self._check_leader_process(leader, epoch)
         except CorruptRecordError as error:

@@ -68,7 +68,7 @@ class Port:
                 self._admit(accepted, address[0])
             except TimeoutError:
                 continue
-            except (OSError, RuntimeError):  # closed, or no descriptor or thread is free for now
+            except OSError, RuntimeError:  # closed, or no descriptor or thread is free for now
                 self._is_closed.wait(POLL_SECONDS)
 
     def _admit(self, accepted: socket.socket, address: str) -> None:

@@ -45,7 +45,7 @@ def request_status(member: ClusterMember, timeout: float = TIMEOUT) -> dict[str,
     """Return a host's status; empty if it does not respond."""
     try:
         return _request_status(member, timeout)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

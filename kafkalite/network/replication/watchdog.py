@@ -124,7 +124,7 @@ class Watchdog:
                 self._error = "its disk or its store is full: free space, or delete records"
                 if is_cleaning.acquire(blocking=False):  # a follower would keep deleted records until its next cleaning
                     cleaner_of(self._engine).start(then=is_cleaning.release)
-            except (KafkaliteError, OSError):
+            except KafkaliteError, OSError:
                 self._error = "its writes fail: check the disk and the kernel log"
             else:
                 self._since = None

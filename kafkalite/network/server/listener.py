@@ -105,7 +105,7 @@ class SocketListener:
             # A socket must not get the descriptor of a closed stdin, stdout or stderr.
             fill_standard()
             accepted, peer = self._socket.accept()
-        except (BlockingIOError, ConnectionAbortedError):  # the client has disconnected
+        except BlockingIOError, ConnectionAbortedError:  # the client has disconnected
             return
         except OSError as error:  # no free descriptor
             rarely.warning("cannot accept a client for now: %s", str(error))

@@ -233,8 +233,6 @@ class RequestStream(asyncio.BufferedProtocol):
         self.transport.writelines(chunks)
         self._unsent_bytes = self._write_buffer_size()
         if self._unsent_bytes > MAX_UNREAD_BYTES:
-            # In Python 3.12.0 to 3.12.8, `writelines` does not check the limit. Setting the limit again does.
-            self.transport.set_write_buffer_limits(high=MAX_UNREAD_BYTES)
             self._buffers.add(self)
         while self._is_full and not self._is_lost:
             await self._change()

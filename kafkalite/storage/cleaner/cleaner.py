@@ -288,7 +288,7 @@ class Cleaner:
         try:
             with self.locked(engine, 0):
                 self._free(engine)
-        except (KafkaliteError, OSError):
+        except KafkaliteError, OSError:
             interrupts.reraise()
             # The caller's records are already removed, so its call must not fail.
             self._defer(RETRY_SECONDS)
@@ -396,7 +396,7 @@ class Cleaner:
         try:
             yield
             self._outage.end()
-        except (StoreBusyError, ClosedError):
+        except StoreBusyError, ClosedError:
             pass
         except (KafkaliteError, OSError) as error:
             interrupts.reraise()

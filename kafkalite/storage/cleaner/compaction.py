@@ -232,7 +232,7 @@ def filter_batch(
 
     # A record stays unless its key has a later offset. `map` keeps these two loops over all records in C.
     latest_offsets = list(map(latest.offsets.get, columns.keys, repeat(-1)))
-    keep_mask = list(map(le, latest_offsets, columns.offsets))
+    keep_mask = list(map(le, latest_offsets, columns.offsets, strict=False))
     # A hint pairs a removed record's offset with the offset after the record that supersedes it. From the hints, a
     # reader that compaction overtakes learns how far it must read to miss no key.
     hints = replacements.of_batch(columns.offsets, latest_offsets)

@@ -190,7 +190,7 @@ def _records_of(engine: Engine, log_id: int, topic: TopicState, start: int, row:
         if envelope.is_control or (is_whole and not may_be_joined):
             return None
         _, columns = batch.decode(view)
-    except (CorruptRecordError, UnsupportedError):
+    except CorruptRecordError, UnsupportedError:
         return None
 
     removed_count = bisect_left(columns.offsets, start)

@@ -54,7 +54,7 @@ def _max_in_batch(journal: Journal, log_id: int, row: BatchRow, start: int) -> i
     """
     try:
         return _max_in_view(batch_reads.read(journal, log_id, row), start)
-    except (CorruptRecordError, UnsupportedError):
+    except CorruptRecordError, UnsupportedError:
         return row.max_timestamp
 
 
@@ -69,7 +69,7 @@ def _max_in_movable_batch(engine: Engine, log_id: int, row: BatchRow, start: int
 
     try:
         return batch_reads.retrying(engine.read, attempt)
-    except (CorruptRecordError, UnsupportedError):
+    except CorruptRecordError, UnsupportedError:
         return row.max_timestamp
 
 

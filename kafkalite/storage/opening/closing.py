@@ -84,7 +84,7 @@ def _current_location(opened: Opened) -> Place | None:
     """Return the current location of an open store; None if it was deleted or cannot be found."""
     try:
         return resolve(opened.journal.segments.root.current_path())
-    except (StoreGoneError, StoreLocationError):
+    except StoreGoneError, StoreLocationError:
         return None
 
 

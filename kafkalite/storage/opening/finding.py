@@ -21,7 +21,7 @@ def find_file(place: Place, *, create: bool, read_only: bool) -> int:
 
         try:
             return _open_file(place, create=create and identity_before is None, read_only=read_only)
-        except (FileNotFoundError, NotAStoreError):
+        except FileNotFoundError, NotAStoreError:
             was_replaced = replacement.finish(place) or disk.path_identity(place.file) != identity_before
             if not was_replaced:
                 raise

@@ -148,7 +148,7 @@ def read_index_superblock(place: Place, block: Superblock) -> Superblock | None:
         return None
     try:
         index_superblock = superblock.decode(disk.read_file(place.index_superblock, superblock.HALF_SIZE))
-    except (FileNotFoundError, NotADirectoryError, PermissionError, StoreVersionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError, StoreVersionError:
         return None
 
     identity_of = attrgetter("store_id", "write_number", "tail", "tail_chain")
@@ -211,7 +211,7 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
             # Touching the missing part of the memory map would kill the process.
             return None
         row = environment.read(index.get, index.POSITIONS)
-    except (lmdb.Error, StoreFailedError):
+    except lmdb.Error, StoreFailedError:
         return None
     finally:
         # `Index.close` would read pages, which may be missing. And Ctrl-C cannot prevent a direct call of C code.

@@ -353,7 +353,7 @@ def boot_id() -> bytes:
     try:
         uuid = _decode_c_string(_sysctl(b"kern.bootsessionuuid"))
         return bytes.fromhex(uuid.replace("-", "")) or bytes(16)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         interrupts.reraise()
         return bytes(16)
 

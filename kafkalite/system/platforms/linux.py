@@ -361,7 +361,7 @@ def binary_interface() -> str:
     c_library = "glibc"
     try:
         os.confstr("CS_GNU_LIBC_VERSION")
-    except (ValueError, OSError):
+    except ValueError, OSError:
         interrupts.reraise()
         c_library = "musl"
     return f"{os.uname().machine} {c_library}"
@@ -371,7 +371,7 @@ def boot_id() -> bytes:
     """Return 16 bytes that change with every boot, or zeros if they are unknown."""
     try:
         return _read_boot_id()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         interrupts.reraise()
         return bytes(16)
 
@@ -403,7 +403,7 @@ def _mount_id(path: Path) -> bytes:
     fd = os.open(path, os.O_PATH)
     try:
         description = Path(f"/proc/self/fdinfo/{fd}").read_bytes()
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return b""
     finally:
         os.close(fd)

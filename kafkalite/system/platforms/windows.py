@@ -734,7 +734,7 @@ def mount_number(fd: int) -> int:
         # The path has the form \Device\HarddiskVolume3\directory\file.
         device_name = _path_of(fd, _VOLUME_NAME_NT).split("\\")[2]
         return zlib.crc32(device_name.encode())
-    except (OSError, IndexError):
+    except OSError, IndexError:
         interrupts.reraise()
         return 0
 

@@ -396,7 +396,7 @@ def follow(worker: Worker, store: kafkalite.Store, is_mortal: bool) -> None:
                 expected = ends[record.partition]
                 assert record.offset == expected, f"offset {record.offset} came after {expected - 1}"
                 ends[record.partition] = record.offset + 1
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             records = iter(())
             raise
 

@@ -198,7 +198,7 @@ def run(store: Any, scenario: Callable[[Any], None]) -> None:
     with gevent.Timeout(PATIENCE), store:
         scenario(store)
         gevent.sleep(0.05)
-    assert max(map(float.__sub__, ticks[1:], ticks)) < MAX_STALL
+    assert max(map(float.__sub__, ticks[1:], ticks, strict=False)) < MAX_STALL
 
 
 def main(steps: list[str], scenario: str) -> None:

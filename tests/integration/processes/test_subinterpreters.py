@@ -15,12 +15,8 @@ else:
 """
 HOST = """
 import os, sys
-if sys.version_info >= (3, 13):
-    import _interpreters as interpreters
-    first, second = interpreters.create("legacy"), interpreters.create("legacy")
-else:
-    import _xxsubinterpreters as interpreters
-    first, second = interpreters.create(isolated=False), interpreters.create(isolated=False)
+import _interpreters as interpreters
+first, second = interpreters.create("legacy"), interpreters.create("legacy")
 
 interpreters.run_string(first, "import kafkalite")
 interpreters.run_string(second, sys.argv[1])

@@ -145,7 +145,7 @@ def is_gone(pid: int) -> bool:
     """Whether the process has ended, waited for by its parent or not."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
     return state in "ZX"
 

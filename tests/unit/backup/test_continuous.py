@@ -278,7 +278,7 @@ def _upload_with_failure(site: Site, manual_clock: ManualClock, failing: int, *,
         try:
             with hooked(fail):
                 uploader.sync()
-        except (Killed, BackupError):
+        except Killed, BackupError:
             if uploaded is not None:
                 assert site.restored() in (uploaded, contents(site.store))
             site.append()

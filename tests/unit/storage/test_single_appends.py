@@ -373,7 +373,7 @@ def test_an_append_that_fails_on_a_damaged_row_commits_nothing(tmp_path: Path, r
         tail = engine.positions().tail
         try:
             topic.append(b"x", key=b"k", expected_key_offset=key_offset)
-        except (KafkaliteError, IndexError, struct.error):
+        except KafkaliteError, IndexError, struct.error:
             failure_count += 1
             assert engine.positions().tail == tail
         else:

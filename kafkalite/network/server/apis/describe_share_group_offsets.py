@@ -45,7 +45,7 @@ async def describe_share_group_offsets(
 def _described(group: RequestGroup, call: Call) -> ResponseGroup:
     try:
         progress = share_group(call, group.group_id).partitions
-    except (GroupNotFoundError, InvalidGroupIdError):
+    except GroupNotFoundError, InvalidGroupIdError:
         # As in Kafka, such a group has no offsets, which is not an error.
         progress = ()
     except KafkaliteError as error:

@@ -98,7 +98,7 @@ async def produce(request: ProduceRequest, call: Call) -> Callable[[], Awaitable
 
         # Only a batch that has reached its log gets the log start offset. The others get -1.
         await broker.until_readable()
-        reached = list(map(_reached_log, batches, outcomes))
+        reached = list(map(_reached_log, batches, outcomes, strict=False))
         starts = iter(broker.logs.log_start_offsets(compress(batches, reached)))
         results = (
             (outcome, next(starts) if has_start else -1) for outcome, has_start in zip(outcomes, reached, strict=True)

@@ -75,11 +75,11 @@ def commit(
     try:
         if accepted:
             engine.decide(decide, waits=write is not None)
-    except (ProducerFencedError, TransactionStateError, UnknownTransactionalIdError):
+    except ProducerFencedError, TransactionStateError, UnknownTransactionalIdError:
         raise
     except StaleMemberEpochError:
         codes |= dict.fromkeys(accepted, ErrorCode.STALE_MEMBER_EPOCH)
-    except (GroupNotEmptyError, FencedMemberError):
+    except GroupNotEmptyError, FencedMemberError:
         codes |= dict.fromkeys(accepted, ErrorCode.UNKNOWN_MEMBER_ID)
     except KafkaliteError:
         codes |= dict.fromkeys(accepted, ErrorCode.COORDINATOR_NOT_AVAILABLE)

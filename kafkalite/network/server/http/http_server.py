@@ -129,8 +129,7 @@ class HttpServer(ThreadingHTTPServer):
         """Accept a connection. With TLS, its thread does the handshake."""
         accepted, address = super().get_request()
         if self._tls is not None:
-            with network.starting_tls():
-                accepted = self._tls().wrap_socket(accepted, server_side=True, do_handshake_on_connect=False)
+            accepted = self._tls().wrap_socket(accepted, server_side=True, do_handshake_on_connect=False)
         return accepted, address
 
     def process_request(self, request: Any, client_address: Any) -> None:

@@ -293,7 +293,7 @@ class PartitionLogs:
                 outcomes.append(failures[index])
             else:
                 outcomes.append(_appended(operations[index], batch))
-        return list(map(self._in_order, sequenced, outcomes))
+        return list(map(self._in_order, sequenced, outcomes, strict=False))
 
     def append_requests(self, requests: Sequence[Sequence[ProducedBatch]]) -> list[list[Appended | KafkaliteError]]:
         """Append the batches of several requests with a shared flush, and return the outcomes by request."""

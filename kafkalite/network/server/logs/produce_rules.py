@@ -148,7 +148,7 @@ def _is_allowed(topic: TopicState, timestamp_ms: int) -> bool:
 def _check_decompressed(topic: TopicState, batch: SealedBatch) -> None:
     """Raise `InvalidRecordError` if a record exceeds `max_decompressed_message_bytes` once it is decompressed."""
     _, _, keys, values, headers = opened(batch)[1]
-    size = max(map(record_size, keys, values, headers))
+    size = max(map(record_size, keys, values, headers, strict=False))
     limit = topic.settings["max_decompressed_message_bytes"]
     if size > limit:
         raise InvalidRecordError(

@@ -119,7 +119,7 @@ class Authentication:
             if self._mechanism == PLAIN:
                 return await self._check_password(message)
             return self._answer_scram(message)
-        except (ValueError, AuthenticationError):
+        except ValueError, AuthenticationError:
             rarely.warning("a client at %s could not log in", self.stream.peer_address)
             self.mechanisms = []
             self._mechanism = ""

@@ -16,7 +16,7 @@ def client_threads() -> int:
     for name in Path("/proc/self/task").glob("*/comm"):
         try:
             count += name.read_text() == "rdk:main\n"
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return count
 

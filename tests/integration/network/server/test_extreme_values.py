@@ -187,7 +187,7 @@ def test_extreme_values_in_plausible_requests_break_nothing(
             wire.socket.settimeout(0.1 if api.request.__name__.startswith(("JoinGroup", "SyncGroup")) else 60)
             try:
                 client.learn(wire.call(api, request, version))
-            except (ConnectionError, TimeoutError):  # it was refused, or waits for other members
+            except ConnectionError, TimeoutError:  # it was refused, or waits for other members
                 wire.socket.close()
                 wire = WireClient(server.host, server.port)
 

@@ -47,7 +47,7 @@ def test_at_every_step_the_original_or_the_repaired_store_is_there(
             with fault:
                 kafkalite.repair(victim)
             done = len(fault.fault_points) < step  # some errors do not stop a repair
-        except (Killed, OSError, kafkalite.KafkaliteError):
+        except Killed, OSError, kafkalite.KafkaliteError:
             LEDGER.fault("repair", f"{path.name} {step}", str(error))
         if done:
             break

@@ -53,7 +53,7 @@ class Writer:
                 start = time.monotonic()
                 try:
                     offset = log.append(value).offset
-                except (kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError):
+                except kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError:
                     self.unknown.append(value)
                 else:
                     self.acknowledged.append(Append(value, offset, 1000 * (time.monotonic() - start)))

@@ -63,7 +63,7 @@ class Register:
         before = self.known
         try:
             observed = step(store, topic)
-        except (kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, NotEnoughReplicasError):
+        except kafkalite.OutcomeUnknownError, kafkalite.KafkaTimeoutError, NotEnoughReplicasError:
             self.counts[f"{step.__name__} timed out"] += 1
             return
         except Exception as error:

@@ -79,10 +79,7 @@ def test_serializing_leaks_nothing(serialize: Callable[[Any], object]) -> None:
                 serialize(value)
 
         # Python's cache of attributes keeps up to 4,096 of the temporary names with which msgspec has looked them up.
-        if sys.version_info >= (3, 13):
-            sys._clear_internal_caches()
-        else:
-            sys._clear_type_cache()
+        sys._clear_internal_caches()
         gc.collect()
         return sys.getallocatedblocks()
 

@@ -19,7 +19,7 @@ def checked(payload: bytes, count: int, entries: int) -> Outcome:
     budget = Budget(entries)
     try:
         has_keys, max_timestamp = kafka_v2.check(envelope.seal(payload, count, BASE_TIMESTAMP, 0, 0, 0), budget=budget)
-    except (InvalidRecordError, RecordTooLargeError):
+    except InvalidRecordError, RecordTooLargeError:
         return None
     return has_keys, max_timestamp, budget.entries
 

@@ -3,7 +3,7 @@
 from collections import defaultdict, deque
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime
-from typing import Annotated, Generic, Literal, NotRequired, TypedDict, TypeVar, Union
+from typing import Annotated, Generic, Literal, NotRequired, TypeAliasType, TypedDict, TypeVar, Union
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -11,7 +11,6 @@ import msgspec
 import pytest
 from annotated_types import Len, Timezone, Unit
 from pydantic import UUID4, AfterValidator, AwareDatetime, BaseModel, Field, JsonValue, PositiveInt, RootModel
-from typing_extensions import TypeAliasType
 
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError
 from kafkalite.formats.serde import json, resolve, resolve_key

@@ -94,7 +94,7 @@ def test_a_hostile_batch_is_refused_or_decoded_correctly(seed: int) -> None:
         _, run, joined_count = runs.extend(*first_batch, [data])
         try:
             header, columns = batch.decode(data)
-        except (CorruptRecordError, UnsupportedError):
+        except CorruptRecordError, UnsupportedError:
             # A lookup checks only the record that it returns.
             with contextlib.suppress(CorruptRecordError, UnsupportedError):
                 batch.records_at(data, [offset])

@@ -196,7 +196,7 @@ def test_random_walks_keep_the_invariants_and_never_lower_an_epoch() -> None:
             try:
                 known = step(known, event).after
                 taken += 1
-            except (ProducerFencedError, TransactionStateError):
+            except ProducerFencedError, TransactionStateError:
                 refused += 1
 
             known.check()

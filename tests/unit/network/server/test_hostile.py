@@ -84,7 +84,7 @@ def test_a_damaged_request_does_no_harm(server: Server, seed: int) -> None:
             client.socket.sendall(raw)
             client.socket.settimeout(0.05)  # it may be one that waits, or has no answer
             client.receive_frame()
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             client.socket.close()
             client = WireClient(server.host, server.port)
     client.socket.close()
