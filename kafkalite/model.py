@@ -6,10 +6,7 @@ since the Unix epoch. A topic's serdes convert keys and values to and from bytes
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Final, Generic, Literal, NamedTuple, TypeVar
-
-K_co = TypeVar("K_co", covariant=True)
-V_co = TypeVar("V_co", covariant=True)
+from typing import Final, Literal, NamedTuple
 
 Raw = bytes | None
 """What the default serde carries: bytes, or null."""
@@ -302,7 +299,7 @@ class OffsetRanges(dict[int, range]):
     schedule_ids: Sequence[str] = ()
 
 
-class Record(NamedTuple, Generic[K_co, V_co]):
+class Record[K, V](NamedTuple):
     """A record read from a topic.
 
     Attributes:
@@ -319,8 +316,8 @@ class Record(NamedTuple, Generic[K_co, V_co]):
     partition: int
     offset: int
     timestamp_ms: int
-    key: K_co | None
-    value: V_co
+    key: K | None
+    value: V
     headers: tuple[tuple[str, bytes | None], ...]
 
     @property
@@ -329,7 +326,7 @@ class Record(NamedTuple, Generic[K_co, V_co]):
         return utc_time(self.timestamp_ms)
 
 
-class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
+class ScheduledRecord[K, V](NamedTuple):
     """A record that is waiting for its due time, from `Topic.scheduled`. It has no offset yet.
 
     Attributes:
@@ -347,8 +344,8 @@ class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
     partition: int
     deliver_at_ms: int
     timestamp_ms: int
-    key: K_co | None
-    value: V_co
+    key: K | None
+    value: V
     headers: tuple[tuple[str, bytes | None], ...]
     schedule_id: str
 
@@ -358,7 +355,7 @@ class ScheduledRecord(NamedTuple, Generic[K_co, V_co]):
         return utc_time(self.deliver_at_ms)
 
 
-class ShareRecord(Record[K_co, V_co]):
+class ShareRecord[K, V](Record[K, V]):
     """A `Record` that a share group delivered (KIP-932).
 
     Attributes:

@@ -2,9 +2,9 @@
 
 import shlex
 from dataclasses import asdict, dataclass
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
-MaybeNone: TypeAlias = Any
+type MaybeNone = Any
 """None on Apache Kafka. As in typeshed, this spares code that only uses kafkalite stores a check for None."""
 _MIN_RECLAIMABLE_BYTES: Final = 2 * 1024 * 1024
 """Less is not worth a purge, which preallocates up to 1.5 MiB."""

@@ -14,7 +14,7 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, Generic, Literal, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar
 
 from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
@@ -35,8 +35,6 @@ from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.loop.threads import CALLBACKS, COMMITS, in_this_context, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
-K = TypeVar("K")
-V = TypeVar("V")
 T = TypeVar("T")
 
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], Awaitable[object] | object]
@@ -47,7 +45,7 @@ _GetEnds = Callable[[], Ends]
 
 
 @accepts_numpy
-class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
+class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     """A member of a consumer group, created by `Store.consumer_group`.
 
     Use it in an `async with` block, and read from one task at a time. Iterating over it with `async for` yields records
@@ -407,7 +405,7 @@ class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
         return self._sync
 
 
-class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
+class _Records[K, V](AsyncIterator[Record[K, V]]):
     """A member's records. The iterator remains usable after an error.
 
     The iterator passes itself to the blocking member as the requester, so that it does not confirm a record that
@@ -452,7 +450,7 @@ class _Records(AsyncIterator[Record[K, V]], Generic[K, V]):
         return self._group._sync._next_run(self, self._get_ends(), seconds_left, self._max_records)
 
 
-class _GroupBatches(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
+class _GroupBatches[K, V](AsyncIterator[RecordBatch[K, V]]):
     """A member's batches. `timer` applies the `max_records` and `max_wait` of `ConsumerGroup.batches`."""
 
     def __init__(

@@ -9,38 +9,35 @@ A signature that uses the type variables of its class, or has overloads, must be
 
 import functools
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate
 
 from kafkalite.system.loop.threads import COMMITS, DedicatedThread, in_this_context, outcome
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
-Blocking: TypeAlias = Callable[Concatenate[Any, P], T]
-Forwarded: TypeAlias = Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
+type Blocking[**P, T] = Callable[Concatenate[Any, P], T]
+type Forwarded[**P, T] = Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
 
 
-def in_thread(method: Blocking[P, T], pool: str = COMMITS) -> Forwarded[P, T]:
+def in_thread[**P, T](method: Blocking[P, T], pool: str = COMMITS) -> Forwarded[P, T]:
     """Run the method in one of the store's thread pools."""
     return _forwarded(method, lambda self, work: self._context.threads.call(in_this_context(work), pool))
 
 
-def in_own_thread(method: Blocking[P, T]) -> Forwarded[P, T]:
+def in_own_thread[**P, T](method: Blocking[P, T]) -> Forwarded[P, T]:
     """Run the method in a new thread, because it may take any amount of time."""
     return _forwarded(method, lambda _, work: outcome(DedicatedThread().begin(in_this_context(work))))
 
 
-def as_lookup(method: Blocking[P, T]) -> Forwarded[P, T]:
+def as_lookup[**P, T](method: Blocking[P, T]) -> Forwarded[P, T]:
     """Run a method that only reads the catalog or the index: in the event loop, or for a connection in a thread."""
     return _forwarded(method, lambda self, work: self._context.look_up(work))
 
 
-def in_call_queue(method: Blocking[P, T]) -> Forwarded[P, T]:
+def in_call_queue[**P, T](method: Blocking[P, T]) -> Forwarded[P, T]:
     """Run the method in a thread, after the earlier calls in the `CallQueue` of its group member or transaction."""
     return _forwarded(method, lambda self, work: self._call_queue.call(in_this_context(work)))
 
 
-def _forwarded(method: Blocking[P, T], run: Callable[[Any, Callable[[], T]], Awaitable[T]]) -> Forwarded[P, T]:
+def _forwarded[**P, T](method: Blocking[P, T], run: Callable[[Any, Callable[[], T]], Awaitable[T]]) -> Forwarded[P, T]:
     """Return a coroutine method that awaits `run(self, work)`, where `work` calls the blocking method.
 
     The class must have a method `_checked_sync` that returns its blocking object, or raises if it is unusable.

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
@@ -33,8 +33,6 @@ from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, 
 from kafkalite.system.loop.waiting import NothingYet
 from kafkalite.system.wakeup import MAX_SLEEP
 
-K = TypeVar("K")
-V = TypeVar("V")
 T = TypeVar("T")
 S = TypeVar("S")
 """The source of a feed: a `Reader`, or the result of an SQL query."""
@@ -54,7 +52,7 @@ class _Owner(Protocol):
     _context: Context
 
 
-class _Feed(Generic[S]):
+class _Feed[S]:
     """Takes records or batches from a local source in the event loop, for one task at a time."""
 
     def __init__(self, context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> None:
@@ -201,7 +199,7 @@ async def _sleep_while_idle(follower: KeyFollower, deadline: Deadline) -> bool:
     return woken.is_set()
 
 
-def _create_feed(context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
+def _create_feed[S](context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
     """Create the kind of feed that the store needs. With `in_thread`, the first read opens the source, in a thread."""
     if not context.is_remote:
         return _Feed(context, open_source, in_thread=in_thread)
@@ -214,13 +212,13 @@ async def _store_sends(context: Context, followed: Sequence[str], timeout: float
         await context.threads.call(partial(write_order.try_store_sends, context.backend, followed, timeout))
 
 
-async def _take_decoded(feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
+async def _take_decoded[T](feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
     """Return the next batch, passed through `decode`. All attempts to read it share one deadline."""
     deadline = Deadline(timeout)
     return await feed.take(lambda reader: reader.take(decode, deadline.timeout()), timeout)
 
 
-class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
+class BatchIterator[K, V](AsyncIterator[RecordBatch[K, V]]):
     """An asynchronous iterator of record batches, returned by `Topic.batches`.
 
     Only one task at a time may wait on it. It can be used again after an error, and cancellation does not skip any
@@ -254,7 +252,7 @@ class BatchIterator(AsyncIterator[RecordBatch[K, V]], Generic[K, V]):
         return batch
 
 
-class RecordIterator(AsyncIterator[Record[K, V]], Generic[K, V]):
+class RecordIterator[K, V](AsyncIterator[Record[K, V]]):
     """An asynchronous iterator of records, returned by `read`, `items` and `tail`.
 
     Records are ordered within each partition. Only one task at a time may wait on the iterator. It can be used again

@@ -3,7 +3,7 @@
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from kafkalite.aio.context import Context
 from kafkalite.api import enclosing
@@ -14,8 +14,6 @@ from kafkalite.backend.protocols import Reader
 from kafkalite.model import Position
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.system.loop.threads import in_this_context, outcome
-
-T = TypeVar("T")
 
 
 def after_sends(
@@ -40,7 +38,7 @@ def after_sends(
     return store_and_open, True
 
 
-def begin_in_transaction(context: Context, scope: Scope, read: Callable[[], T]) -> "Future[T]":
+def begin_in_transaction[T](context: Context, scope: Scope, read: Callable[[], T]) -> "Future[T]":
     """Start a read through the enclosing transaction in a thread, after the transaction's earlier calls."""
     work = in_this_context(read)
     if transaction := scope.async_transaction:

@@ -176,7 +176,10 @@ def _chunks_of_reader(reader: LazyReader) -> Iterator[Columns]:
 
 def _is_collection(column: Any) -> bool:
     """Return whether a column has all its entries already. A length alone proves nothing: a progress bar has one."""
-    return isinstance(column, Sequence) or (isinstance(column, Sized) and not bulk.has_lazy_column([column]))
+    if isinstance(column, Sequence):
+        return True
+    is_lazy = bulk.has_lazy_column([column])
+    return isinstance(column, Sized) and not is_lazy
 
 
 def _snapshot(column: Any) -> Any:

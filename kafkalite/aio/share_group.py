@@ -13,7 +13,7 @@ which does not count as continuing. So this module reports both to `sends`.
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
-from typing import Generic, Literal, Self, TypeVar
+from typing import Literal, Self, TypeVar
 
 from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
@@ -31,13 +31,11 @@ from kafkalite.system.clock import check_timeout
 from kafkalite.system.loop.threads import outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
-K = TypeVar("K")
-V = TypeVar("V")
 T = TypeVar("T")
 
 
 @accepts_numpy
-class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
+class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     """A member of a share group: a job queue over topics (KIP-932).
 
     Create one with `Store.share_group`, and use it in a single `async with` block. Requesting the next record
@@ -325,7 +323,7 @@ class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Context):
     describe = in_call_queue(sync.ShareGroup.describe)
 
 
-class _Records(AsyncIterator[ShareRecord[K, V]], Generic[K, V]):
+class _Records[K, V](AsyncIterator[ShareRecord[K, V]]):
     """The records of a share group, one at a time. It remains usable after an error."""
 
     def __init__(

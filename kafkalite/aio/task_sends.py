@@ -21,7 +21,6 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 RETRIEVAL_POLL_SECONDS: Final = 0.1
 """How often to check whether a task's exception was retrieved. asyncio has no callback for that."""

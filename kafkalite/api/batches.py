@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, repeat, starmap
-from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
+from typing import Any, Final, Literal, TypeVar, cast, overload
 
 from kafkalite.api.groups.loops import Loops, TrackedList, untracked
 from kafkalite.api.handle import Owner
@@ -24,8 +24,6 @@ from kafkalite.model import Record
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.system import lifecycle
 
-K = TypeVar("K")
-V = TypeVar("V")
 T = TypeVar("T")
 
 _new_tuple: Final[Callable[..., Any]] = tuple.__new__
@@ -36,7 +34,7 @@ FRAGMENT_RECORDS: Final = 1000
 TimestampType = Literal["create", "log_append"]
 
 
-class RecordBatch(Sequence[Record[K, V]], Generic[K, V]):
+class RecordBatch[K, V](Sequence[Record[K, V]]):
     """Consecutive records of one partition: a sequence of `Record` that also exposes each field as a column.
 
     Attributes:
@@ -249,7 +247,7 @@ class SplittingReader:
         return self._decode_or_split(decode, later_fragments, fetched.part(0, first_fragment_end))
 
 
-class Batches(Iterator[RecordBatch[K, V]], Generic[K, V]):
+class Batches[K, V](Iterator[RecordBatch[K, V]]):
     """The batches of a reader. It keeps `owner`, a store or a topic, from being collected while it is in use."""
 
     __reduce__ = refuse_pickling("reader")
@@ -298,7 +296,7 @@ class _ChainedRecords(chain[Record[Any, Any]]):
         return f"<iterator of records from {self.owner!r}>"
 
 
-class _ResumableRecords(Iterator[Record[K, V]], Generic[K, V]):
+class _ResumableRecords[K, V](Iterator[Record[K, V]]):
     """Chains runs of records. Unlike `chain`, it can continue after it has raised StopIteration."""
 
     __reduce__ = refuse_pickling("reader")
@@ -319,7 +317,7 @@ class _ResumableRecords(Iterator[Record[K, V]], Generic[K, V]):
             self._run = self._next_run()
 
 
-def runs(next_run: Callable[[], Iterator[T] | None]) -> Iterator[Iterator[T]]:
+def runs[T](next_run: Callable[[], Iterator[T] | None]) -> Iterator[Iterator[T]]:
     """Return the results of repeated calls of `next_run`, as the input of a `chain` that survives errors.
 
     An error from its input ends a `chain` permanently, but an error from within a run does not. So an error of

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import chain, repeat
 from operator import itemgetter
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, Self, TypeVar, Unpack, overload
+from typing import Any, Final, Literal, Self, Unpack, overload
 
 from kafkalite.api.batches import RecordBatch, runs, track_loops
 from kafkalite.api.groups.batch_timer import BatchTimer
@@ -42,16 +42,13 @@ from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
-K = TypeVar("K")
-V = TypeVar("V")
-
 Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], object]
 CLOSE_TIMEOUT: Final = 5.0
 """Seconds that `close` waits for another thread's call to return."""
 
 
 @lifecycle.guarded(exempt=("member_id", "assignment", "run", "run_batches"))
-class ConsumerGroup(Generic[K, V], metaclass=AnswersHabits, built_from=Subscription):
+class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
     """A member of a consumer group, created by `Store.consumer_group`.
 
     Use it in a `with` block, from one thread at a time; any thread may call `stop` or `close`. Iterating over it yields

@@ -2,15 +2,12 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from kafkalite.errors import KafkaliteError
 from kafkalite.model import Record
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.log import plural, printable
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 MAX_RECORDS: Final = 100
 """The most records that the preview of a `Tail` shows."""
@@ -71,7 +68,7 @@ def _escape_unprintable(character: str) -> str:
     return repr(character).strip("'")
 
 
-class Tail(Iterator[Record[K, V]], Generic[K, V]):
+class Tail[K, V](Iterator[Record[K, V]]):
     """The iterator that `Topic.tail` returns. It can show its next records without consuming them."""
 
     __reduce__ = refuse_pickling("reader")

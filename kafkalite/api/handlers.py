@@ -8,13 +8,12 @@ the blocking kind of transaction would count as one.
 """
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 if TYPE_CHECKING:
     from kafkalite.aio.transaction import Transaction as AsyncTransaction
     from kafkalite.api.transaction import Transaction
 
-Input = TypeVar("Input")
 Input_contra = TypeVar("Input_contra", contravariant=True)
 
 
@@ -36,7 +35,7 @@ class _AsyncWithState(Protocol[Input_contra]):
     ) -> Coroutine[Any, Any, object]: ...
 
 
-Handler: TypeAlias = Callable[[Input], object]
-HandlerWithLifespan: TypeAlias = Callable[[Input], object] | Callable[[Input, Any], object]
-TxHandler: TypeAlias = _Blocking[Input] | _Async[Input]
-TxHandlerWithLifespan: TypeAlias = TxHandler[Input] | _BlockingWithState[Input] | _AsyncWithState[Input]
+type Handler[Input] = Callable[[Input], object]
+type HandlerWithLifespan[Input] = Callable[[Input], object] | Callable[[Input, Any], object]
+type TxHandler[Input] = _Blocking[Input] | _Async[Input]
+type TxHandlerWithLifespan[Input] = TxHandler[Input] | _BlockingWithState[Input] | _AsyncWithState[Input]

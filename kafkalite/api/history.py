@@ -55,7 +55,7 @@ class KeyReader:
         return take_first(self._pending, decode)
 
 
-def take_first(pending: deque[Fetched], decode: Callable[[Fetched], T]) -> T:
+def take_first[T](pending: deque[Fetched], decode: Callable[[Fetched], T]) -> T:
     """Remove and decode the first records. After a decoding error, they are gone too. After Ctrl-C, they remain."""
     try:
         decoded = decode(pending[0])

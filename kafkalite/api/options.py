@@ -5,7 +5,7 @@ Only type checkers read these. The methods themselves name each argument, with i
 
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Generic, Literal, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Literal, TypedDict, TypeVar
 
 from kafkalite.config import ConfigMapping, GroupSettings, TopicSettings
 from kafkalite.model import Headers, TopicPartition
@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     # Every program imports this module, and `backoff` imports slow modules of the standard library.
     from kafkalite.system.backoff import Backoff
 
-G = TypeVar("G")
 T = TypeVar("T")
 
 
@@ -27,7 +26,7 @@ class TopicOptions(TopicSettings, total=False):
     config: ConfigMapping | None
 
 
-class GroupOptions(GroupSettings, Generic[G], total=False):
+class GroupOptions[G](GroupSettings, total=False):
     """The options of `Store.consumer_group`. `G` is the type of the member."""
 
     on_assigned: Callable[[G, list[TopicPartition]], object] | None
@@ -36,7 +35,7 @@ class GroupOptions(GroupSettings, Generic[G], total=False):
     config: ConfigMapping | None
 
 
-class ShareOptions(TypedDict, Generic[T], total=False):
+class ShareOptions[T](TypedDict, total=False):
     """The options of `Store.share_group`. `T` is the type of a topic."""
 
     priority: bool
@@ -45,7 +44,7 @@ class ShareOptions(TypedDict, Generic[T], total=False):
     dead_letter: str | T | None
 
 
-class PoolOptions(TypedDict, Generic[T], total=False):
+class PoolOptions[T](TypedDict, total=False):
     """The options of `ConsumerGroup.run`. `T` is the type of a topic."""
 
     workers: int

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, Generic, Literal, Self, TypeVar
+from typing import Any, Final, Literal, Self
 
 from kafkalite.api import enclosing
 from kafkalite.api.enclosing import may_be_enclosed
@@ -47,9 +47,6 @@ from kafkalite.system import lifecycle
 from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline, check_timeout
 
-K = TypeVar("K")
-V = TypeVar("V")
-
 MAX_POLL_RECORDS: Final = 2**31 - 1
 MAX_ITERATED_RECORDS: Final = 2**63 - 1
 MAX_DELAY_SECONDS: Final = MAX_DELAY_MS // 1000
@@ -57,7 +54,7 @@ _UNLIMITED: Final = -1
 
 
 @lifecycle.guarded(exempt=("archived_count", "run"))
-class ShareGroup(Generic[K, V], metaclass=AnswersHabits, built_from=ShareConfig):
+class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
     """A member of a share group: a job queue over topics (KIP-932).
 
     Create one with `Store.share_group`, and use it in a single `with` block. Requesting the next record
@@ -677,7 +674,7 @@ def _check_number(name: str, value: Any, maximum: int) -> None:
         raise ConfigError(f"{name}={value!r} is not valid: pass an int, 1 to {maximum}")
 
 
-def _checked_record(record: Record[K, V]) -> Record[K, V]:
+def _checked_record[K, V](record: Record[K, V]) -> Record[K, V]:
     if not isinstance(record, Record):
         raise ConfigError(f"record={record!r} is not valid: pass a record that this share group delivered")
     return record

@@ -36,7 +36,7 @@ class _Limit:
 _limit: Final = ContextVar[_Limit | None]("kafkalite.limit", default=None)
 
 
-def within(deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
+def within[T](deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
     """Return `work(*arguments)`, whose requests raise `KafkaTimeoutError` soon after the deadline."""
     outer_limit = _limit.get()
     try:
@@ -47,19 +47,19 @@ def within(deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
         _limit.set(outer_limit)
 
 
-def unlimited(work: Callable[..., T], *arguments: object) -> T:
+def unlimited[T](work: Callable[..., T], *arguments: object) -> T:
     """Return `work(*arguments)`, regardless of the current call's deadline."""
     return within(Deadline(None), work, *arguments)
 
 
-def patiently(timeout: float | None, work: Callable[..., T], *arguments: object) -> T:
+def patiently[T](timeout: float | None, work: Callable[..., T], *arguments: object) -> T:
     """Like `within`, but allow at least `MIN_PATIENT_SECONDS`, for work that a later call cannot make up for."""
     if timeout is not None:
         timeout = max(timeout, MIN_PATIENT_SECONDS)
     return within(Deadline(timeout), work, *arguments)
 
 
-def following(deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
+def following[T](deadline: Deadline, work: Callable[..., T], *arguments: object) -> T:
     """Like `within`, but repeat the work while the server is down. Raises StopIteration at the deadline."""
     while True:
         # This avoids `contextlib.suppress`, because Ctrl-C in its `__exit__` would drop the result.

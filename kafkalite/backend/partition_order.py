@@ -6,12 +6,9 @@ that takes a few records and then exits would read only the first partition, for
 
 from collections.abc import Mapping
 from random import Random
-from typing import TypeVar
-
-P = TypeVar("P")
 
 
-def initial_order(progress: Mapping[P, int]) -> list[P]:
+def initial_order[P](progress: Mapping[P, int]) -> list[P]:
     """Shuffle partitions, given the offset that the group has reached in each.
 
     The offsets are the seed. So each member that finishes a record changes its successor's order, no state is stored,

@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable
 from difflib import get_close_matches
 from importlib import import_module
-from typing import Any, Final, TextIO, TypeVar
+from typing import Any, Final, TextIO
 
 import rich_click as click
 from click import get_current_context
@@ -33,7 +33,6 @@ from kafkalite.errors import StoreNotFoundError, UnknownTopicError
 
 MAX_SHOWN_TOPICS: Final = 10
 _CONNECTION: Final = f"{__name__}.connection"
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class NonEmptyPath(click.Path):
@@ -46,7 +45,7 @@ class NonEmptyPath(click.Path):
         return super().convert(value, param, ctx)
 
 
-def store_argument(command: F, *, allows_url: bool = False, allows_memory: bool = False) -> F:
+def store_argument[F: Callable[..., Any]](command: F, *, allows_url: bool = False, allows_memory: bool = False) -> F:
     """Add `store: str`, from the first argument, `--store` or the environment; see `kafkalite.cli.command`.
 
     The command must be a `StoreCommand`. Declare its other arguments below this decorator.
@@ -77,12 +76,12 @@ def store_argument(command: F, *, allows_url: bool = False, allows_memory: bool 
     return argument(option(with_store))  # type: ignore[return-value]
 
 
-def store_or_url_argument(command: F) -> F:
+def store_or_url_argument[F: Callable[..., Any]](command: F) -> F:
     """Like `store_argument`, but also accept `kafka://HOST:PORT`, and add `--command-config`."""
     return command_config_option(store_argument(command, allows_url=True))
 
 
-def command_config_option(command: F) -> F:
+def command_config_option[F: Callable[..., Any]](command: F) -> F:
     """Add `--command-config`, whose settings `connect` uses for a kafka:// URL."""
     return click.option(
         "--command-config",
@@ -135,7 +134,7 @@ def _checked_store(store: str | None, allows_url: bool, allows_memory: bool) -> 
     return store
 
 
-def json_option(command: F) -> F:
+def json_option[F: Callable[..., Any]](command: F) -> F:
     """Add `as_json: bool` from `--json`: one JSON object per line instead of tables."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
 
@@ -145,7 +144,7 @@ partitions_option = functools.partial(
 )
 
 
-def start_option(command: F) -> F:
+def start_option[F: Callable[..., Any]](command: F) -> F:
     """Add `start: PositionSpec` from `-o/--offset`. The default is "earliest"."""
     return click.option(
         "-o",
@@ -160,14 +159,14 @@ def start_option(command: F) -> F:
     )(command)
 
 
-def until_option(command: F) -> F:
+def until_option[F: Callable[..., Any]](command: F) -> F:
     """Add `until: PositionSpec | None` from `--until`, which is exclusive."""
     return click.option(
         "--until", type=PositionType(), metavar="WHERE", help="Where to stop (exclusive), in the format of --offset."
     )(command)
 
 
-def settings_option(command: F) -> F:
+def settings_option[F: Callable[..., Any]](command: F) -> F:
     """Add `settings: dict[str, str]` from repeated `-c/--config NAME=VALUE`, with Kafka's dotted names."""
     return click.option(
         "-c",

@@ -3,14 +3,12 @@
 import json
 import math
 from collections.abc import Callable
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 
 from kafkalite.errors import DeserializationError
 from kafkalite.runtime.log import rarely
-
-T = TypeVar("T")
 
 MAX_VALUES: Final = 1024
 MAX_VALUES_PER_BYTE: Final = 16
@@ -69,7 +67,7 @@ class Registered(msgspec.Struct):
             raise ValueError(str(error)) from None
 
 
-def entry(topic: str, key: bytes | None, value: bytes | None, kind: type[T]) -> T | None:
+def entry[T](topic: str, key: bytes | None, value: bytes | None, kind: type[T]) -> T | None:
     """Decode the JSON of a record in one of kafkalite's own topics. A malformed one is logged, and is None."""
     try:
         return None if value is None else msgspec.json.decode(value, type=kind)

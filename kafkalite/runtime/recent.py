@@ -2,13 +2,9 @@
 
 import weakref
 from collections import deque
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class Recent(Generic[K, V]):
+class Recent[K, V]:
     """Keeps the last `limit` values that were added, and any others for as long as something else refers to them."""
 
     def __init__(self, limit: int) -> None:

@@ -9,9 +9,7 @@ import re
 import sys
 from collections.abc import Callable
 from types import FunctionType
-from typing import Any, Final, TypeVar, cast
-
-T = TypeVar("T", bound=Callable[..., Any])
+from typing import Any, Final, cast
 
 _PYTHON_TYPES: Final = {"i": int, "u": int, "f": float, "b": bool, "U": str}
 """The Python type for each `dtype.kind` of NumPy. Times are not converted, because their units would be lost."""
@@ -79,7 +77,7 @@ def plain_arguments(function: Callable[..., Any], args: Any, kwargs: Any) -> tup
     return args, kwargs
 
 
-def accepts_numpy(target: T) -> T:
+def accepts_numpy[T: Callable[..., Any]](target: T) -> T:
     """Convert the numeric arguments of a function, or of the public methods that a class defines itself."""
     if isinstance(target, type):
         for name, member in list(vars(target).items()):

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -38,7 +38,6 @@ from kafkalite.sql.statement import Create, Drop, Parameters, Select
 from kafkalite.sql.topics import AnyTopic, RawTopic, referenced_topics
 
 POLICIES: Final = ("raise", "skip", "dead_letter")
-T = TypeVar("T")
 
 MAX_CLAIMS: Final = 5
 """How often a statement tries to claim a query that a runner keeps taking back."""
@@ -424,7 +423,7 @@ def _topic_name(store: Store, name: str) -> str:
     return next(iter(referenced_topics(store, [name])), name)
 
 
-def _despite_runners(change: Callable[[], T]) -> T:
+def _despite_runners[T](change: Callable[[], T]) -> T:
     """Repeat a change whose claim was taken over, as by a runner that starts or retries the query."""
     for _ in range(MAX_CLAIMS - 1):
         with suppress(ProducerFencedError):

@@ -1,16 +1,13 @@
 """The current records of the internal logs, decoded. Records of an unknown version are skipped."""
 
 from collections.abc import Iterator
-from typing import TypeVar
 
 from kafkalite.formats.codec.internal_records import decode, group_prefix
 from kafkalite.formats.codec.record import InternalRecord
 from kafkalite.storage.snapshot import Snapshot
 
-R = TypeVar("R", bound=InternalRecord)
 
-
-def find_record(snapshot: Snapshot, kind: type[R], **key_fields: object) -> R | None:
+def find_record[R: InternalRecord](snapshot: Snapshot, kind: type[R], **key_fields: object) -> R | None:
     """Return the record of this kind and key, if there is one."""
     key = kind.key_of(**key_fields)
     value = snapshot.state(kind.LOG_ID, key)
@@ -20,7 +17,7 @@ def find_record(snapshot: Snapshot, kind: type[R], **key_fields: object) -> R | 
     return record if isinstance(record, kind) else None
 
 
-def records_of_kind(snapshot: Snapshot, kind: type[R], group_id: str | None = None) -> Iterator[R]:
+def records_of_kind[R: InternalRecord](snapshot: Snapshot, kind: type[R], group_id: str | None = None) -> Iterator[R]:
     """Return the current records of one kind, of a group or of all groups. Those of unknown versions are skipped."""
     # Every key begins with two bytes for its kind.
     prefix = kind.KIND.to_bytes(2) if group_id is None else group_prefix(kind, group_id)

@@ -20,7 +20,7 @@ import threading
 from _queue import Empty, SimpleQueue  # gevent replaces the class in `queue` with one that is not thread-safe
 from collections.abc import Callable
 from contextvars import Context
-from typing import Final, TypeVar
+from typing import Final
 
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import rarely
@@ -32,7 +32,6 @@ HANDOVER_SECONDS: Final = 0.001
 MAX_WAIT_SECONDS: Final = 3600.0
 """Longer delays are split into several waits, because the system rejects very long timeouts."""
 
-T = TypeVar("T")
 _Task = tuple[float, int, Callable[[], object]]
 """The due time, a sequence number, and the function to call."""
 
@@ -50,7 +49,7 @@ def hidden_interrupt(error: Exception) -> BaseException | None:
     return None
 
 
-def _interruptible(wait: Callable[[], T]) -> T:
+def _interruptible[T](wait: Callable[[], T]) -> T:
     """Return `wait()`. Ctrl-C is raised as `KeyboardInterrupt`, even if `threading` hides it."""
     try:
         return wait()

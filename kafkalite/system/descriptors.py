@@ -8,7 +8,7 @@ this precedes every call that creates a descriptor; tests/project/test_descripto
 
 import os
 from collections.abc import Callable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from kafkalite.errors import StoreLocationError
 from kafkalite.runtime import interrupts
@@ -19,9 +19,6 @@ STANDARD: Final = range(3)
 
 class _Closable(Protocol):
     def close(self) -> object: ...
-
-
-T = TypeVar("T", bound=_Closable)
 
 
 def fill_standard() -> None:
@@ -41,7 +38,7 @@ def fill_standard() -> None:
     os.close(fd)
 
 
-def above_standard(create: Callable[[], T]) -> T:
+def above_standard[T: _Closable](create: Callable[[], T]) -> T:
     """Return `create()`, an object that hides its descriptors, and make sure that none of them is a standard one."""
     while True:
         fill_standard()

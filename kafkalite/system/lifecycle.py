@@ -49,7 +49,6 @@ from kafkalite.runtime.noop import do_nothing
 from kafkalite.runtime.scalars import plain_arguments
 from kafkalite.system import background, clock, disk
 
-F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type)
 Action = Callable[[], object]
 
@@ -121,7 +120,7 @@ def guarded(*, exempt: tuple[str, ...] = ()) -> Callable[[C], C]:
     return register
 
 
-def call(method: F, *, is_resumable: bool = False) -> F:
+def call[F: Callable[..., Any]](method: F, *, is_resumable: bool = False) -> F:
     """Guard a method: a signal handler that interrupts it cannot use kafkalite, and cannot close anything under it.
 
     The wrapper also notices forks, and converts NumPy scalars among the arguments. It runs for nearly every call of the
@@ -168,12 +167,12 @@ def call(method: F, *, is_resumable: bool = False) -> F:
     return cast("F", guard)
 
 
-def resumable(method: F) -> F:
+def resumable[F: Callable[..., Any]](method: F) -> F:
     """Like `call`, for a method that waits for records. It must be safe to restart it if `before_waiting` raises."""
     return call(method, is_resumable=True)
 
 
-def closing(method: F) -> F:
+def closing[F: Callable[..., Any]](method: F) -> F:
     """Guard a `close` method: it is deferred if it interrupts kafkalite, as a signal handler or a finalizer may."""
     close_now = call(method)
 

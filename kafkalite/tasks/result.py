@@ -5,9 +5,7 @@ from functools import partial
 from typing import (
     Any,
     Final,
-    Generic,
     Protocol,
-    TypeVar,
 )
 
 from kafkalite.errors import KafkaTimeoutError, TaskFailedError, TaskNotFoundError
@@ -21,8 +19,6 @@ from kafkalite.tasks.options import is_seconds
 from kafkalite.tasks.state import UNKNOWN_NAME, Status, TaskState
 from kafkalite.tasks.task_store import TaskId, TaskStore
 from kafkalite.tasks.topics import Unfinished
-
-R = TypeVar("R")
 
 SERVER_SECONDS: Final = 3.0
 """How much longer than its timeout a waiting call may take, if the store does not respond."""
@@ -43,7 +39,7 @@ class Application(Protocol):
     def _decode_result(self, state: TaskState) -> Any: ...
 
 
-class TaskResult(Generic[R], metaclass=AnswersHabits):
+class TaskResult[R](metaclass=AnswersHabits):
     """A handle for one enqueued task. Each use reads the store, so there is nothing to refresh."""
 
     def __init__(self, app: Application, task_id: str | TaskId, name: str | None = None) -> None:

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -65,8 +65,6 @@ from kafkalite.workers.framework import (
     is_pool_stopping,
     temporary_barrier,
 )
-
-T = TypeVar("T")
 
 OUTAGES: Final = (
     errors.IndeterminateError,
@@ -508,7 +506,7 @@ def _is_outage(error: BaseException) -> bool:
     return isinstance(error, OUTAGES)
 
 
-def _retry_during_outage(state: TaskState, write: Callable[[], T], passing: tuple[type[Exception], ...]) -> T:
+def _retry_during_outage[T](state: TaskState, write: Callable[[], T], passing: tuple[type[Exception], ...]) -> T:
     """Keep a task's outcome until the store accepts it. The write is conditional, so it cannot succeed twice."""
     while True:
         try:

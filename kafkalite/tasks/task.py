@@ -10,10 +10,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
-    Generic,
-    ParamSpec,
     Self,
-    TypeVar,
 )
 
 import kafkalite
@@ -32,8 +29,6 @@ from kafkalite.tasks.state import TaskState, new_state, now
 if TYPE_CHECKING:
     from kafkalite.tasks.call import Call
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 DEFAULT_REQUESTED_RETRIES: Final = 4
 """Without the option `retries`, `RetryAfter` causes as many retries as in a pool, and other exceptions none."""
@@ -41,7 +36,7 @@ _STORED_OPTIONS: Final = {"queue_name", "priority", "unique", "run_after"}
 """The options that are part of a task's state. For the others, the worker's code decides."""
 
 
-class Task(Generic[P, R], metaclass=AnswersHabits):
+class Task[**P, R](metaclass=AnswersHabits):
     """A function that workers can run, returned by `Tasks.task`.
 
     Attributes:

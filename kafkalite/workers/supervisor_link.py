@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.model import TopicPartition
@@ -35,7 +35,7 @@ from kafkalite.workers.messages import (
 if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
 
-Pipe: TypeAlias = "_ConnectionBase[Any, Any]"
+type Pipe = "_ConnectionBase[Any, Any]"
 REPORT_SECONDS: Final = 0.05
 """How often a busy worker reports the records that it has handled."""
 

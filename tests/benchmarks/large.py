@@ -19,7 +19,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from multiprocessing import get_context
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import kafkalite
 from kafkalite.api.store import engine_of
@@ -31,7 +31,6 @@ from tests.benchmarks import report
 from tests.benchmarks.report import Cost
 from tests.unit.storage.kit import abandon
 
-T = TypeVar("T")
 Topic = kafkalite.Topic[bytes, Any]
 
 MARK: Final = "<!-- large: `python -m tests.benchmarks.large --markdown` writes what follows -->"
@@ -80,7 +79,7 @@ def drop_from_cache(directory: Path) -> None:
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def in_new_process(step: Callable[..., T], *arguments: object) -> T:
+def in_new_process[T](step: Callable[..., T], *arguments: object) -> T:
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         return pool.submit(step, *arguments).result()
 

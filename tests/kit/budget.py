@@ -9,12 +9,10 @@ import itertools
 import os
 import time
 from collections.abc import Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 FACTOR_VARIABLE: Final = "KAFKALITE_SOAK_FACTOR"
 RELEASE_FACTOR: Final = 10
-
-Size = TypeVar("Size")
 
 
 def factor() -> float:
@@ -36,6 +34,6 @@ def rounds(budget_s: float, *, at_least: int = 1) -> Iterator[int]:
         yield number
 
 
-def size(short: Size, *, release: Size) -> Size:
+def size[Size](short: Size, *, release: Size) -> Size:
     """Choose the size of a workload that cannot stop when its time is up, such as a store to copy."""
     return release if factor() >= RELEASE_FACTOR else short

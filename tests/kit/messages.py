@@ -3,12 +3,11 @@
 import random
 import struct
 from collections.abc import Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kafkalite.formats.codec.fields import Array, Blob, Chunks, FieldSpec, Fixed, Struct, Table, Text, fields_of
 
 MESSAGES_PER_VERSION: Final = 2
-S = TypeVar("S", bound=Struct)
 
 
 def random_value(rng: random.Random, kind: Any, version: int) -> Any:
@@ -67,7 +66,7 @@ def random_field(rng: random.Random, field: FieldSpec, version: int) -> Any:
     return random_value(rng, field.type, version)
 
 
-def generated(kind: type[S], version: int) -> Iterator[S]:
+def generated[S: Struct](kind: type[S], version: int) -> Iterator[S]:
     """Return messages of this kind, with values for all fields of the version."""
     rng = random.Random(f"{kind.__name__} {version}")
     return (random_value(rng, kind, version) for _ in range(MESSAGES_PER_VERSION))

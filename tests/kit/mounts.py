@@ -20,14 +20,12 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from tests.kit import forks
 
 assert sys.platform != "win32" or not TYPE_CHECKING  # tests that use this module need "fork"
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 CLONE_NEWNS: Final = 0x20000
 TIMEOUT_S: Final = 600.0
@@ -35,7 +33,7 @@ TIMEOUT_S: Final = 600.0
 _is_private = False
 
 
-def in_mount_namespace(function: Callable[P, T]) -> Callable[P, T]:
+def in_mount_namespace[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Make a test or a helper run in a child process with a private mount namespace. Its result must be picklable."""
 
     @functools.wraps(function)

@@ -183,7 +183,7 @@ class PolledRecords(TrackedList[T], metaclass=AnswersHabits):
     """The list that a group's `poll` returns."""
 
 
-def untracked(column: Iterable[T]) -> Iterator[T]:
+def untracked[T](column: Iterable[T]) -> Iterator[T]:
     """Return an iterator that does not count as a loop."""
     if isinstance(column, TrackedList):
         return list.__iter__(column)

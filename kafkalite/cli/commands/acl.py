@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 import rich_click as click
 
@@ -25,7 +25,6 @@ EVERYTHING: Final[Sequence[tuple[ResourceType, str]]] = (
     ("CLUSTER", CLUSTER),
 )
 NOTHING: Final = "users may do nothing; `kafkalite acl clear` lets them do everything"
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 @click.group(cls=LazyGroup, epilog=examples("kafkalite acl add shop.klite bob --topic orders --group billing -o read"))
@@ -37,7 +36,7 @@ def acl() -> None:
     """
 
 
-def resource_options(command: F) -> F:
+def resource_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options that select ACLs."""
     for option in (
         click.option(

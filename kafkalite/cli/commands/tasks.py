@@ -17,7 +17,7 @@ import rich_click as click
 from kafkalite import Store
 from kafkalite.cli import output, position
 from kafkalite.cli.app import CommandFailedError, LazyGroup, examples
-from kafkalite.cli.options import F, json_option, open_store, store_or_url_argument
+from kafkalite.cli.options import json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import ServiceCommand
 from kafkalite.system import log_lines
 from kafkalite.tasks import Tasks, display
@@ -77,7 +77,7 @@ def _time(text: str) -> datetime:
     raise click.BadParameter(f"{text!r} is not a time: use 90m or 1d (before now), or 2026-01-05T09:30 (UTC)")
 
 
-def _filters(command: F) -> F:
+def _filters[F: Callable[..., Any]](command: F) -> F:
     for option in (
         click.option("--prefix", help="Only tasks of the application with this prefix, such as django.default."),
         click.option("--until", type=_time, metavar="TIME", help="Only tasks before this time, written as in --since."),

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import rich_click as click
 
@@ -28,8 +28,6 @@ from kafkalite.cli.options import (
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.stats import PartitionStats
-
-T = TypeVar("T")
 
 SHOWN_SCHEDULED: Final = 20
 
@@ -436,7 +434,7 @@ def is_confirmed(question: str, *, yes: bool) -> bool:
     return click.confirm(question, err=True)
 
 
-def successes(names: Iterable[str], action: Callable[[str], T]) -> Iterator[tuple[str, T]]:
+def successes[T](names: Iterable[str], action: Callable[[str], T]) -> Iterator[tuple[str, T]]:
     """Yield each name with the result of `action`. Report those that fail, and fail at the end."""
     failed = 0
     for name in dict.fromkeys(names):

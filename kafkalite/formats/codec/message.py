@@ -18,7 +18,7 @@ its size: that is how Kafka extends messages.
 import struct
 from collections.abc import Callable
 from functools import cache
-from typing import Final, TypeVar
+from typing import Final
 
 from kafkalite.errors import ConfigError
 from kafkalite.formats.codec.decoder import MAX_ITEMS, Decoder, compile_decoder
@@ -26,7 +26,6 @@ from kafkalite.formats.codec.encoder import Encoder, compile_encoder
 from kafkalite.formats.codec.fields import Struct
 
 Chunk = bytes | bytearray | memoryview
-S = TypeVar("S", bound=Struct)
 
 _encoder: Final[Callable[..., Encoder]] = cache(compile_encoder)
 _decoder: Final[Callable[..., Decoder]] = cache(compile_decoder)
@@ -50,7 +49,9 @@ def encode(message: Struct, version: int, *, is_flexible: bool, table: type[Stru
     return chunks
 
 
-def decode(kind: type[S], raw: bytes | memoryview, at: int, version: int, *, is_flexible: bool) -> tuple[S, int]:
+def decode[S: Struct](
+    kind: type[S], raw: bytes | memoryview, at: int, version: int, *, is_flexible: bool
+) -> tuple[S, int]:
     """Return the message that begins `at` this position, and the position after it; `ValueError` for other bytes."""
     message = object.__new__(kind)
     return message, fill_counting(message, (kind, version, is_flexible), raw, at, MAX_ITEMS)[0]

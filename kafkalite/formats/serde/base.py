@@ -95,7 +95,7 @@ class BatchSerde(Serde[T], Protocol[T]):
         """Return the value of each element, in a new list."""
 
 
-def serialize_column(serde: BatchSerde[T], values: Sequence[T], name: str, first: int) -> list[bytes | None]:
+def serialize_column[T](serde: BatchSerde[T], values: Sequence[T], name: str, first: int) -> list[bytes | None]:
     """Serialize the argument `name` of a call, from its index `first` on. An error names the index of its record."""
     try:
         return serde.serialize_many(values)

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Sequence
 from itertools import chain
 from types import NoneType
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from kafkalite.formats.serde.base import Immutable, failed_read, failed_write, wrong_type
 from kafkalite.runtime.scalars import plain
@@ -24,7 +24,6 @@ from kafkalite.runtime.scalars import plain
 if TYPE_CHECKING:
     from uuid import UUID
 
-B = TypeVar("B", bytes, bytes | None)
 
 _LONG = struct.Struct(">q")
 _BYTES = frozenset((bytes,))
@@ -34,7 +33,7 @@ _encode_text = str.encode
 """Accepts only text, and ignores a subclass's own `encode`."""
 
 
-class BytesSerde(Immutable, Generic[B]):
+class BytesSerde[B: (bytes, bytes | None)](Immutable):
     """Bytes as they are; with `is_identity` null too, which is the default serde of keys and values."""
 
     __slots__ = ("is_identity",)

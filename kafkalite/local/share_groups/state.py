@@ -41,7 +41,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from struct import Struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kafkalite.backend.operation import Append, Priority
 from kafkalite.backend.partition_order import initial_order
@@ -118,7 +118,6 @@ CAUSES: Final[Mapping[AcknowledgeType | Trigger, str]] = {
 _UNFINISHING: Final = (AcknowledgeType.RELEASE, AcknowledgeType.RETURN, AcknowledgeType.SKIP)
 """The acknowledgements with which an owner gives up records that it has not processed."""
 
-_Range = TypeVar("_Range", RecordSpan, AcquisitionLock, Acknowledgement)
 Letters = list[tuple[int, int, Sequence[Append]]]
 """First and last offset of archived records, and the appends that copy them to the dead letter topic."""
 
@@ -975,7 +974,9 @@ def first_unfinished(snapshot: Snapshot, key: SharePartitionKey) -> int:
     return min(start_offset, lowest_retry.first)
 
 
-def overlapping(ranges: Sequence[_Range], first: int, last: int) -> _Range | None:
+def overlapping[Range: (RecordSpan, AcquisitionLock, Acknowledgement)](
+    ranges: Sequence[Range], first: int, last: int
+) -> Range | None:
     """Return the last of these sorted, disjoint ranges that has an offset from `first` to `last`, if any."""
     index = bisect_right(ranges, last, key=lambda offset_range: offset_range.first) - 1
     if index >= 0 and first <= ranges[index].last:

@@ -5,7 +5,7 @@ A Kafka error code maps to the class with that code. The library's own errors ha
 
 import functools
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
 
@@ -27,8 +27,6 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
-
-C = TypeVar("C", bound=type)
 
 
 def client_code(name: str) -> int:
@@ -105,7 +103,7 @@ def code_of(error: KafkaliteError) -> int | None:
     return int(kafka_error.code())
 
 
-def translated(cls: C) -> C:
+def translated[C: type](cls: C) -> C:
     """Make the methods that a class inherits from a client of the library raise kafkalite's errors.
 
     Their messages begin with the object's `description`.

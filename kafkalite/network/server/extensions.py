@@ -1,7 +1,7 @@
 """Helpers for the handlers of kafkalite's own APIs: errors as `ErrorDetails`, and topics by name and id."""
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
@@ -20,13 +20,11 @@ from kafkalite.network.server.call import Call
 from kafkalite.network.server.error_code import RefusalError, code_of
 from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
 
-R = TypeVar("R")
-
 MAX_MESSAGE_LENGTH: Final = 2000
 """Characters of an error message, which may quote a key."""
 
 
-async def on_leader(
+async def on_leader[R](
     call: Call, work: Callable[[], R], pool: str | None = None, *, verifies_leadership: bool = True
 ) -> R | ErrorDetails:
     """Run `work` in a thread if this broker is the leader, and return its result or its error.

@@ -14,7 +14,7 @@ headers from its snapshot, and only the frames from the files.
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 from kafkalite.errors import CorruptRecordError, StoreBusyError
 from kafkalite.runtime.log import rarely
@@ -27,8 +27,6 @@ from kafkalite.storage.journal.segment import Header
 from kafkalite.system.locks import SegmentLocks
 
 MAX_ATTEMPTS: Final = 3
-
-T = TypeVar("T")
 
 
 class EvictedError(StoreBusyError):
@@ -140,7 +138,7 @@ class RetainedJournal:
         )
 
 
-def restarting(attempt: Callable[[], T]) -> T:
+def restarting[T](attempt: Callable[[], T]) -> T:
     """Return the result of a copy or a scan, which restarts after an eviction, up to `MAX_ATTEMPTS` times in all."""
     for _ in range(MAX_ATTEMPTS - 1):
         try:

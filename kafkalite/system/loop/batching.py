@@ -7,25 +7,22 @@ import asyncio
 import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kafkalite.errors import ClosedError
 from kafkalite.system.loop.threads import COMMITS, Threads, call_in_loop
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 MAX_BATCH_BYTES: Final = 16 * 1024 * 1024
 """The maximum size of a batch, unless it is a single item."""
 
 
-class _Entry(NamedTuple, Generic[T, R]):
+class _Entry[T, R](NamedTuple):
     item: T
     size: int
     future: "asyncio.Future[R]"
 
 
-class BatchQueue(Generic[T, R]):
+class BatchQueue[T, R]:
     """Passes items to `process` in batches, in a thread. Tasks of any event loop may share it.
 
     `process` returns one outcome per item. An outcome that is an exception is raised in the item's task. If `process`
@@ -134,7 +131,7 @@ class BatchQueue(Generic[T, R]):
         return batch
 
 
-def _resolve(outcomes: Sequence[tuple["asyncio.Future[R]", R | BaseException]]) -> None:
+def _resolve[R](outcomes: Sequence[tuple["asyncio.Future[R]", R | BaseException]]) -> None:
     """Pass each outcome to the task that waits for it. This runs in the futures' event loop."""
     for future, outcome in outcomes:
         if future.done():  # The task was canceled.

@@ -109,7 +109,7 @@ class DedicatedThread:
         return future
 
 
-def in_this_context(work: Callable[[], T]) -> Callable[[], T]:
+def in_this_context[T](work: Callable[[], T]) -> Callable[[], T]:
     """Return `work` for another thread, with the caller's context variables. An interceptor finds its span in those."""
     return partial(copy_context_with_blocks().run, work)
 

@@ -152,10 +152,10 @@ def parent_with_things_open(path: Path, acks: Path) -> None:
         topic = store.topic(history.TOPIC, partitions=history.PARTITIONS)
         history.Scribe(store, 1, AckFile(acks)).append_many()
         producer = store.producer(linger_ms=3_600_000)
-        pending = [producer.send(topic, history.value(2, n, 0, 1, 20), key=b"2.0") for n in (1, 2, 3)]
         records = topic.read()
         batches = topic.batches()
         first = next(records)
+        pending = [producer.send(topic, history.value(2, n, 0, 1, 20), key=b"2.0") for n in (1, 2, 3)]
 
         def child() -> None:
             assert raises_forked(lambda: next(batches))

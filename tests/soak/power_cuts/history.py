@@ -14,7 +14,6 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 
 class Event:
@@ -109,9 +108,6 @@ class RowInserted(Event):
     row_id: int
 
 
-AnyEvent = TypeVar("AnyEvent", bound=Event)
-
-
 def append(path: Path, event: Event) -> None:
     line = json.dumps([type(event).__name__, dataclasses.asdict(event)])
     with path.open("ab", buffering=0) as file:
@@ -132,7 +128,7 @@ def read(path: Path) -> Iterator[tuple[int, Event]]:
         yield end, classes[class_name](**fields)
 
 
-def select(events: Sequence[Event], event_class: type[AnyEvent]) -> list[AnyEvent]:
+def select[AnyEvent: Event](events: Sequence[Event], event_class: type[AnyEvent]) -> list[AnyEvent]:
     return [event for event in events if isinstance(event, event_class)]
 
 

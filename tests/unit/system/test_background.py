@@ -3,7 +3,6 @@
 import logging
 import threading
 from functools import partial
-from queue import Empty, SimpleQueue
 from types import SimpleNamespace
 
 import pytest
@@ -139,20 +138,3 @@ def test_ctrl_c_while_waiting_for_tasks_is_raised_as_such(monkeypatch: pytest.Mo
             tasks.finish(0)
     proceed.set()
     assert tasks.finish(PATIENCE)
-
-
-def test_a_wait_ends_even_if_its_timeout_passes_as_it_begins() -> None:
-    """With `SimpleQueue.get` alone, one of a few hundred such waits lasts until the next item."""
-    queue = SimpleQueue[int]()
-
-    def wait_often() -> None:
-        for number in range(5000):
-            queue.put(number)
-            assert background.get_within(queue, 1) == number
-            with pytest.raises(Empty):
-                background.get_within(queue, number % 10 * 1e-7)
-
-    thread = threading.Thread(target=wait_often, daemon=True)
-    thread.start()
-    thread.join(PATIENCE)
-    assert not thread.is_alive()

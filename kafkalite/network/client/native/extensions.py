@@ -5,7 +5,7 @@ A `TopicState` from here has the server's log ids, not partition numbers. A comm
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from kafkalite import config
 from kafkalite.backend.protocols import Fetched, KeyPage, KeyRange, Source, Topics
@@ -18,8 +18,6 @@ from kafkalite.network.client.native.batches import MAX_OFFSET
 from kafkalite.network.protocol.apis.admin import ADMIN, AdminRequest
 from kafkalite.network.protocol.apis.lookup import LOOKUP, MAX_KEY_BYTES, LookupRequest, LookupResponse
 from kafkalite.network.protocol.signatures import TopicDescription, signature_of
-
-R = TypeVar("R")
 
 
 @contextmanager
@@ -83,7 +81,7 @@ def history(connection: ClusterConnection, source: Source, key_range: KeyRange) 
 # Admin
 
 
-def call(
+def call[R](
     connection: ClusterConnection,
     method: Callable[..., R],
     *arguments: Any,

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final
 
 from kafkalite.backend.acls import has_name
 from kafkalite.errors import InvalidRequestError, KafkaliteError
@@ -21,8 +21,6 @@ from kafkalite.network.server.limits import MAX_FILTERS
 from kafkalite.network.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import acls_of
 from kafkalite.system.loop.threads import SCANS
-
-W = TypeVar("W", bound=str)
 
 RESOURCE_TYPES: Final[Mapping[ResourceType, int]] = {"TOPIC": 2, "GROUP": 3, "CLUSTER": 4, "TRANSACTIONAL_ID": 5}
 PATTERN_TYPES: Final[Mapping[PatternType, int]] = {"LITERAL": 3, "PREFIXED": 4}
@@ -90,7 +88,7 @@ def acl_filter(request: DescribeAclsRequest) -> Callable[[Acl], bool]:
     return is_chosen
 
 
-def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
+def name_of_code[W: str](numbers: Mapping[W, int], number: int, what: str) -> W:
     """Return the name for one of Kafka's codes. Raises `RefusalError` if it is unknown."""
     for name, code in numbers.items():
         if code == number:
@@ -98,5 +96,5 @@ def name_of_code(numbers: Mapping[W, int], number: int, what: str) -> W:
     raise InvalidRequestError(f"an ACL cannot have {what} {number}: it can have {', '.join(numbers)}")
 
 
-def _filter_value(numbers: Mapping[W, int], number: int, what: str) -> W | None:
+def _filter_value[W: str](numbers: Mapping[W, int], number: int, what: str) -> W | None:
     return None if number == ANYTHING else name_of_code(numbers, number, what)

@@ -18,7 +18,7 @@ aborted transactions, which the client skips.
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kafkalite.backend.operation import FIRST_RECEIPT_ID, Append, Operation
 from kafkalite.backend.topic_state import TopicState
@@ -70,8 +70,6 @@ MAX_KEPT_MARKERS: Final = 200_000
 """Limits on the transaction markers that are cached between fetches."""
 
 MAX_OFFSET: Final = 2**63 - 1
-
-T = TypeVar("T")
 
 
 class ProducedBatch(NamedTuple):
@@ -567,7 +565,7 @@ def _with_attempts(
     return [produced._replace(attempt=attempts.get(index)) for index, produced in enumerate(batches)]
 
 
-def _outcome(call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
+def _outcome[T](call: Callable[..., T], *arguments: object) -> T | KafkaliteError:
     """Return a call's result, or its error."""
     try:
         return call(*arguments)

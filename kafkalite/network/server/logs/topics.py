@@ -4,7 +4,7 @@ import contextlib
 import threading
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kafkalite.api.store import Store, engine_of
 from kafkalite.backend.topic_state import MAX_CACHED_TOPICS, TopicState, check_name, check_partitions
@@ -30,8 +30,6 @@ MAX_QUOTED: Final = 251
 """The maximum length of a name quoted in an error message, which a response may repeat for each partition."""
 MAX_SUBSCRIPTION_LENGTH: Final = 256 * 1024
 """The maximum total length of a member's subscribed topic names. Each change of the group reads them again."""
-
-T = TypeVar("T")
 
 
 def check_partition_count(count: int) -> int:
@@ -62,7 +60,7 @@ def check_replicas(assignments: Iterable[Sequence[int]], brokers: Collection[int
         )
 
 
-def duplicates(names: Iterable[T]) -> set[T]:
+def duplicates[T](names: Iterable[T]) -> set[T]:
     """Return what a request names more than once."""
     return {name for name, count in Counter(names).items() if count > 1}
 

@@ -10,14 +10,12 @@ import threading
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Final, Generic, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from kafkalite.config import refuse_pem
 from kafkalite.errors import ConfigError
 from kafkalite.runtime.log import log
 from kafkalite.system.clock import Deadline
-
-T = TypeVar("T")
 
 MISMATCHES: Final = {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
 """OpenSSL's errors for a key that does not belong to the certificate. The last one means a key of another kind."""
@@ -29,7 +27,7 @@ TlsProvider = Callable[[], ssl.SSLContext]
 """Returns the context for a new connection."""
 
 
-class Renewable(Generic[T]):
+class Renewable[T]:
     """What `load` has made of some PEM files, the last time that they were valid. It is thread-safe.
 
     The files are compared by their contents, which costs far less than a handshake. That detects a rename, a write in

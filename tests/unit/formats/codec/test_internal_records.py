@@ -9,7 +9,7 @@ import struct
 import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -54,7 +54,6 @@ from kafkalite.formats.codec.record import CONSUMER_OFFSETS, SHARE_GROUP_STATE, 
 from tests.kit.messages import random_fields
 from tests.kit.table import for_each
 
-S = TypeVar("S", bound=Struct)
 GOLDEN = Path(__file__).parent / "golden" / "kafka-4.3.0.txt"
 ONE = bytes(range(1, 17))
 TWO = b"\xff" * 8 + struct.pack(">q", 2)
@@ -64,7 +63,7 @@ MEMBER = "member-1"
 INDEX_KEY_LIMIT = 511
 
 
-def replace(struct: S, **changes: Any) -> S:
+def replace[S: Struct](struct: S, **changes: Any) -> S:
     return type(struct)(**{**vars(struct), **changes})
 
 
