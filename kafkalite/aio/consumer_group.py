@@ -237,7 +237,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
             UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
-                starts again. For a peek such as `any(…)`, use `list(batch)`. To retry without a limit, use `records`.
+                starts again. For a peek such as `any(…)`, use `batch[:]`. To retry without a limit, use `records`.
         """
         self._context.check_open()
         sync._check_reading(until, None, timeout)
@@ -278,7 +278,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
             UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
-                starts again. For a peek such as `any(…)`, use `list(batch)`. To retry without a limit, use `records`.
+                starts again. For a peek such as `any(…)`, use `batch[:]`. To retry without a limit, use `records`.
         """
         check_timeout(timeout)
         self._closer.check_open()

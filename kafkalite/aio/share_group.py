@@ -183,7 +183,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     ) -> AsyncIterator[ShareRecord[K, V]]:
         """Iterate over the records as they become available. Requesting the next one accepts the previous one.
 
-        Records that a previous iterator left in flight come first.
+        The record at which a previous iterator was left is released, which uses up one of its deliveries.
 
         Args:
             until: With "end", stop when all records that exist now are finished, by any member. That includes waiting
@@ -215,7 +215,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
         If an exception or `break` has ended that loop, the record at which it was left is released, and those that it
         never reached are delivered again without using an attempt. A peek, such as `any(...)`, counts as such a loop,
-        so peek at `list(records)` instead. If there was no loop, all records are accepted. What you have accepted,
+        so peek at `records[:]` instead. If there was no loop, all records are accepted. What you have accepted,
         released or rejected yourself stays so.
 
         A record that was delivered before is returned alone.

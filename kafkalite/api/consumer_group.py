@@ -311,7 +311,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
             UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
-                starts again. For a peek such as `any(…)`, use `list(batch)`. To retry without a limit, use `records`.
+                starts again. For a peek such as `any(…)`, use `batch[:]`. To retry without a limit, use `records`.
         """
         _check_reading(until, None, timeout)
         timer = self._batch_timer(max_records, max_wait)
@@ -356,7 +356,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
             ConfigError: An argument is invalid.
             UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
-                starts again. For a peek such as `any(…)`, use `list(batch)`. To retry without a limit, use `records`.
+                starts again. For a peek such as `any(…)`, use `batch[:]`. To retry without a limit, use `records`.
         """
         limit = self._batch_size(max_records)
         check_timeout(timeout)

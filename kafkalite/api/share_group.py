@@ -215,7 +215,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
     ) -> Iterator[ShareRecord[K, V]]:
         """Iterate over the records as they become available. Requesting the next one accepts the previous one.
 
-        Records that a previous iterator left in flight come first.
+        The record at which a previous iterator was left is released, which uses up one of its deliveries.
 
         Args:
             until: With "end", stop when all records that exist now are finished, by any member. That includes waiting
@@ -265,7 +265,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
         If an exception or `break` has ended that loop, the record at which it was left is released, and those that it
         never reached are delivered again without using an attempt. A peek, such as `any(...)`, counts as such a loop,
-        so peek at `list(records)` instead. If there was no loop, all records are accepted. What you have accepted,
+        so peek at `records[:]` instead. If there was no loop, all records are accepted. What you have accepted,
         released or rejected yourself stays so.
 
         A record that was delivered before is returned alone.
@@ -295,7 +295,6 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
         with self._closer, self._exclusive():
             acquisitions.confirm(is_poll=True)
-            # Records that an iterator has left in flight become ready again, so this poll returns them first.
             acquisitions.switch_to(Unacknowledged(is_poll=True))
 
             records: list[ShareRecord[K, V]] = []
@@ -369,7 +368,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
         acquisitions = self._acquisitions
         if acquisitions.in_flight is not iteration.in_flight:
-            # This iterator takes over, and first gets the records that another iterator or a poll has left in flight.
+            # This iterator takes over from another one, or from a poll.
             acquisitions.switch_to(iteration.in_flight)
         acquisitions.confirm(is_poll=False)
 

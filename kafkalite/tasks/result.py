@@ -161,7 +161,7 @@ class TaskResult[R](metaclass=AnswersHabits):
         """
         return await self._app._connection.threads.call(in_this_context(self.cancel))
 
-    def retry(self) -> "TaskResult[R] | None":
+    def retry(self) -> TaskResult[R] | None:
         """Make a FAILED task READY now, with all of its attempts. It keeps its id and its errors.
 
         Returns:

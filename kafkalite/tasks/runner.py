@@ -19,6 +19,7 @@ Each rerun is recorded in the task's state, and is logged.
 counts are in the task's state, and not in the group: a record that the group discarded would strand its task.
 """
 
+import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -347,7 +348,9 @@ class Runner:
             clock.sleep(RERUN_BACKOFF.delay(rerun_count))
             reason = error_of(error).message
             task = self._save_running(task, with_rerun(task.state, reason))
-            logger.warning("%s runs again: %s", task.state, reason)
+            # Conflicts are normal when tasks share a key.
+            level = logging.INFO if is_conflict else logging.WARNING
+            logger.log(level, "%s runs again: %s", task.state, reason)
 
     def _run(self, task: Unfinished, call: Call, rerun_count: int) -> Exception | None:
         """Call a task, and store its outcome. If it must run again at once instead, return the reason."""

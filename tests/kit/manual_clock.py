@@ -70,6 +70,8 @@ class ManualClock:
         """Held by the one thread that runs due tasks."""
         self._finishing = threading.local()
         """Its `is_set` is true in a thread that is inside `BackgroundThread.finish`."""
+        self._earlier_threads = set(threading.enumerate())
+        """The main thread, and those that earlier tests have left, such as the idle threads of an executor."""
 
     def advance(self, seconds: float) -> None:
         """Let time pass, and run each task at the moment it is due. `advance(0)` runs the tasks that are due now."""
@@ -180,7 +182,7 @@ class ManualClock:
 
         The caller may hold locks, so no task runs.
         """
-        if _has_other_threads():
+        if self._has_other_threads():
             seconds = min(seconds, POLL_INTERVAL_S)
         end_ns = self._ns_after(seconds) + 1
         time.sleep(min(seconds, POLL_INTERVAL_S))
@@ -197,7 +199,7 @@ class ManualClock:
             _real_sleep(sleeper, seconds)
             return
 
-        if _has_other_threads():
+        if self._has_other_threads():
             # Another thread may end the wait, and needs real time to do so.
             end_ns = self._ns_after(min(seconds, POLL_INTERVAL_S))
             _real_sleep(sleeper, min(seconds, POLL_INTERVAL_S))
@@ -216,15 +218,14 @@ class ManualClock:
             finally:
                 self._running.release()
 
-
-def _has_other_threads() -> bool:
-    """Return whether the test has started a thread. On Windows, pytest-timeout has one for every test."""
-    for thread in threading.enumerate():
-        if thread is threading.main_thread() or thread.daemon:
-            continue
-        if not thread.name.startswith("pytest_timeout"):
-            return True
-    return False
+    def _has_other_threads(self) -> bool:
+        """Return whether the test has started a thread. On Windows, pytest-timeout has one for every test."""
+        for thread in threading.enumerate():
+            if thread in self._earlier_threads or thread.daemon:
+                continue
+            if not thread.name.startswith("pytest_timeout"):
+                return True
+        return False
 
 
 def until(ready: Callable[[], object], description: str = "the condition holds") -> None:

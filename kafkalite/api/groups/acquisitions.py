@@ -95,7 +95,7 @@ class AcquiredRecord(NamedTuple):
     until_ms: int
     """When the record's lock expires, unless it is renewed."""
     was_delivered: bool = False
-    """Whether an earlier loop left the record in flight. That delivery counts, even if the record is ready again."""
+    """Whether an earlier poll left the record in flight. That delivery counts, even if the record is ready again."""
 
 
 class PolledList(NamedTuple):
@@ -238,17 +238,20 @@ class Acquisitions:
     # Delivering
 
     def switch_to(self, in_flight: Unacknowledged) -> None:
-        """Start an iterator or a poll, which first gets the records that the previous one left in flight.
+        """Start an iterator or a poll, which first gets the records that a poll has left in flight.
 
-        A record that could not be deserialized is rejected instead, so that the new loop does not raise it again.
+        The record at which an iterator was left may have failed, so it is released, and the delivery limit applies.
+        A record that could not be deserialized is rejected, so that the new loop does not raise it again.
         """
         with self._lock:
             self._return_unreached()
             for acquired in reversed(self.in_flight.records.values()):
-                if acquired.error is None:
+                if acquired.error is not None:
+                    self._add_pending(acquired, AcknowledgeType.REJECT)
+                elif self.in_flight.is_poll:
                     self._ready.appendleft(acquired._replace(was_delivered=True))
                 else:
-                    self._add_pending(acquired, AcknowledgeType.REJECT)
+                    self._add_pending(acquired, AcknowledgeType.RELEASE)
             self.in_flight.records.clear()
             self.in_flight = in_flight
 

@@ -100,7 +100,8 @@ class Positions:
             f"{batch.position(confirms=True)}, because the loop over its list or batch was left at that record "
             f"{MAX_REPEATS} times in a row. Either the record keeps failing: to retry it without a limit, use `for "
             "record in group.records():`. Or the loop is only a peek, such as any(…), next(iter(batch)) or "
-            "zip(range(n), batch): then apply it to list(batch). This request has confirmed nothing"
+            "zip(range(n), batch): then apply it to batch[:], or to list(batch) if no other loop follows. This "
+            "request has confirmed nothing"
         )
 
     def _retire_batch(self) -> None:

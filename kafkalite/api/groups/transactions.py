@@ -117,7 +117,7 @@ class TransactionOffsets:
             raise TransactionStateError(
                 f"a transaction with group {session.group_id!r} covers the whole list or batch, but the loop over it "
                 "was left early, so nothing was stored: let the loop run to its end, and limit the batch with "
-                "max_records. For a peek such as any(…), use list(batch). For one transaction per record, use `for "
+                "max_records. For a peek such as any(…), use batch[:]. For one transaction per record, use `for "
                 "record in group.records():`"
             )
         if self._is_batch_contested:

@@ -140,6 +140,20 @@ def test_the_delivery_limit_ends_loops_that_are_always_left(
 
 
 @not_on_kafka
+def test_the_delivery_limit_ends_iterators_that_are_always_left(store: Store, jobs: Jobs, name: str) -> None:
+    deliveries = []
+    with store.share_group(name, jobs) as group:
+        for _ in range(8):
+            for job in group.records(until="end"):
+                deliveries.append((job.value, job.delivery_count))
+                if job.value == 2:
+                    break
+
+    assert sorted(deliveries) == [(0, 1), (1, 1), *((2, count) for count in range(1, 6)), (3, 1), (4, 1), (5, 1)]
+    assert group.archived_count == 1
+
+
+@not_on_kafka
 def test_a_commit_after_the_loop_accepts_what_it_has_passed(store: Store, jobs: Jobs, name: str) -> None:
     with store.share_group(name, jobs) as group:
         with suppress(ConnectionError):

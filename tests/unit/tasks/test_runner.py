@@ -441,6 +441,7 @@ def test_an_outcome_survives_a_failed_commit(
 
 
 def test_a_conflict_that_never_ends_does_not_occupy_the_worker(app: Tasks, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "kafkalite.tasks")
     ledger = app.store.topic("ledger", key_index=True)
 
     def book(context: TaskContext) -> None:
@@ -457,6 +458,7 @@ def test_a_conflict_that_never_ends_does_not_occupy_the_worker(app: Tasks, caplo
     assert result.state.reason.startswith("OffsetConflictError")
     assert result.state.reruns == run_count
     assert caplog.text.count("runs again") == run_count
+    assert [record.levelname for record in caplog.records if "runs again" in record.message].count("WARNING") == 1
 
 
 @pytest.mark.parametrize("is_topic_busy", [False, True])

@@ -35,6 +35,8 @@ KAFKA_PYTHON = {
 }
 
 
+RENAMED = {("TxnOffsetCommitRequest", "generation_id_or_member_epoch"): "generation_id"}
+"""Kafka's newer names for fields, with ours."""
 KAFKA_APIS = [api for api in APIS.values() if api.key < FIRST_KEY]
 MESSAGES = [pytest.param(api, kind, id=kind.__name__) for api in KAFKA_APIS for kind in (api.request, api.response)]
 every_message = pytest.mark.parametrize(("api", "kind"), MESSAGES)
@@ -80,7 +82,8 @@ def test_kio_has_the_same_fields_and_bytes(api: Api, kind: type[Struct], which: 
         pytest.skip("kio cannot convert timestamps after the year 3000 on Windows")
     for version in known.keys() & versions_of(api, which):
         schema = load(api.key, version)
-        assert names(kind, version) == kio_names(schema)
+        expected_names = [(RENAMED.get((kind.__name__, name), name), inner) for name, inner in kio_names(schema)]
+        assert names(kind, version) == expected_names
         for message in generated(kind, version):
             raw = joined(message, version, api)
             read, size = entity_reader(schema)(raw, 0)
