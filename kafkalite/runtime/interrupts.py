@@ -3,7 +3,7 @@
 Python runs a handler between any two instructions, and most often right after a system call. The usual way to limit a
 job's time is a handler that raises `TimeoutError`, which is an `OSError`. So a clause that can catch it begins with
 `reraise`, and `suppress` replaces that of `contextlib`. An interrupt then takes the same path as Ctrl-C. A narrower
-clause, like `except FileNotFoundError`, has no such guard: the promise in docs/faq.md covers no other exception.
+clause, like `except FileNotFoundError`, has no such guard: the manual's promise covers no other exception.
 tests/project/test_interrupts.py enforces both rules.
 
 A missing `errno` alone cannot decide: a socket's timeout has none either, and a handler may set one. So the traceback

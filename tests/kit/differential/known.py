@@ -73,7 +73,7 @@ KNOWN: Final = (
         Reason.DEFAULT,
         r"DescribeConfigs v4 default of \S+ \| results\.configs\.value ",
         "`max.message.bytes` is 1048588. Share groups start at `latest`, and use `read_uncommitted`.",
-        "1048576, `earliest` and `read_committed`. [For Kafka users](../for-kafka-users.md) lists all such defaults.",
+        "1048576, `earliest` and `read_committed`. [This table](#differences-of-the-library) has all such defaults.",
     ),
     Known(
         Reason.KAFKA_BUG,

@@ -1,4 +1,4 @@
-"""The examples in `examples/test_broker` start a broker, use it and stop it. The guide quotes them."""
+"""The examples in `examples/test_broker` start a broker, use it and stop it. The guide quotes one."""
 
 import os
 import re
@@ -42,9 +42,7 @@ def test_an_example_runs_and_leaves_no_broker(
     assert not Path(store).exists()
 
 
-def test_the_guide_quotes_the_examples() -> None:
+def test_the_guide_quotes_the_script() -> None:
     page = (ROOT / "docs/how-to/broker-for-tests.md").read_text()
-    sources = {"java": "java/src/test/java/OrdersTest.java", "go": "go/orders_test.go", "bash": "with-broker.sh"}
-    for language, source in sources.items():
-        (quoted,) = re.findall(rf"```{language}\b[^\n]*\n(.*?)```", page, re.DOTALL)
-        assert "".join(quoted.split()) in "".join((EXAMPLES / source).read_text().split())
+    (quoted,) = re.findall(r"```bash\b[^\n]*\n(.*?)```", page, re.DOTALL)
+    assert "".join(quoted.split()) in "".join((EXAMPLES / "with-broker.sh").read_text().split())
