@@ -221,11 +221,8 @@ def test_break_confirms_nothing_and_the_next_loop_gets_it_again(store: Store, jo
         for record in group:
             if record.value == 4:
                 break
-        again = next(iter(group))
-        assert again.value == 4
-        assert again.delivery_count == 1
-        assert group.poll(max_records=2)[0].value == 4
-    assert drained(store, jobs)[0] == (4, 2)
+        rest = [(record.value, record.delivery_count) for record in group.records("end")]
+    assert sorted(rest) == [(4, 2), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1)]
 
 
 def test_older_iterator_resumes_and_takes_over_in_flight_records(store: Store, jobs: Topic[bytes, int]) -> None:
