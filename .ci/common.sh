@@ -80,7 +80,9 @@ copy_checkout() {
     local copy=$1 interpreter=$2
     shift 2
     mkdir -p "$copy"
-    tar -c --exclude=./.git --exclude={.venv,build,__pycache__,'*.egg-info','.*_cache'} . |
+    # The root is not archived itself: tar would fail if mypy created its cache there meanwhile.
+    find . -mindepth 1 -maxdepth 1 -print0 |
+        tar -c --exclude=./.git --exclude={.venv,build,__pycache__,'*.egg-info','.*_cache'} --null -T - |
         tar -x -C "$copy" || return
     .venv/bin/uv venv -q -p "$interpreter" "$copy/.venv" || return
     install --directory "$copy" -p .venv "$@"
