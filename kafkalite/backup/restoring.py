@@ -57,7 +57,7 @@ def restore(
 
     The store ends at a commit boundary, and has the topics, group offsets, scheduled records and users of that moment.
     It is not replicated, and only this user can access it. It appears at `path` only when it is complete. The restore
-    adds a small object to the bucket, with which the new store can take over the backup, unless that advances first.
+    adds a small object to the bucket, with which the new store can continue the backup, if you pass `take_over`.
 
     Args:
         url: The URL that was passed to the `Uploader`.

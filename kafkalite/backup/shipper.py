@@ -1,8 +1,7 @@
 """The steps of an uploader: what to upload next, and what the store must keep for it. `archive` has the layout.
 
-The *head* is the last object of the backup log. A restored store has a higher fencing token than the original, and so
-takes over the URL. If the log has advanced since the restore, the original is evidently still in use, so that needs
-`Policy.take_over`.
+The *head* is the last object of the backup log. A restored store has a higher fencing token than the original, which
+cannot take the URL back from it. An idle original looks like a lost one, so taking the URL needs `Policy.take_over`.
 
 `Shipper.step` can fail, or the process can be killed, at any request. The next step continues from what is known to
 be stored. The next process reads that from the bucket. A put that timed out may still land after that, but only at
@@ -266,7 +265,6 @@ class Shipper:
         """Return why a copy of the backed-up store may not take the URL; empty if it may.
 
         Only a restore's claim allows a copy to lack commits of the log, and only while the log has the same writer.
-        Commits that were uploaded after the restore also need `take_over`.
         """
         path = self._engine.place.path
         journal = self._engine.journal
@@ -278,12 +276,14 @@ class Shipper:
         if token < owner_token:
             return superseded_problem
 
+        is_replica = bool(self._engine.replica.id)
         with contextlib.suppress(CorruptRecordError):
             # This raises unless the journal continues the log.
             shipping.spans_between(journal, last_written.end, end)
-            return ""
+            if token == owner_token or (is_replica and not self._was_restored_from(last_written, token)):
+                return ""
+            return self._take_over_problem()
 
-        is_replica = bool(self._engine.replica.id)
         if token == owner_token and (
             is_replica or not shipping.lacks_commits(journal, last_written.end, last_written.era, end)
         ):
@@ -300,15 +300,22 @@ class Shipper:
             )
         if claim.era // RESTORE_ERAS != owner_token:
             return superseded_problem
+        return self._take_over_problem()
 
-        has_advanced = last_written.end != claim.start
-        if has_advanced and not self._policy.take_over:
-            return (
-                f"has advanced since {path} was restored from it, so the original store may still be in use: choose "
-                "another URL for a test copy. To replace the original and abandon its later commits, run `kafkalite "
-                "backup` once with --take-over, or pass take_over=True to the Uploader"
-            )
-        return ""
+    def _was_restored_from(self, last_written: Entry, token: int) -> bool:
+        """Return whether a restore claimed this token when the log ended where it ends now."""
+        claim = archive.read_intact(self._bucket, RESTORES, token)
+        return claim is not None and claim.start == last_written.end
+
+    def _take_over_problem(self) -> str:
+        """Return why a restored store may not take the URL; empty if the user has allowed it."""
+        if self._policy.take_over:
+            return ""
+        return (
+            f"is the backup of the store from which {self._engine.place.path} was restored, and which may still be in "
+            "use: choose another URL for a test copy. To replace the original and abandon its later commits, run "
+            "`kafkalite backup` once with --take-over, or pass take_over=True to the Uploader"
+        )
 
     def _restart(self, reason: str) -> None:
         """Give up the current generation and any snapshot in progress, so that a new snapshot is taken."""

@@ -48,8 +48,8 @@ class Uploader:
         snapshot_interval: Seconds after which a store that has changed gets a new snapshot. The default is a day.
         max_retained_bytes: Bytes of deleted records that the cleaner keeps on disk until they are uploaded, also while
             no uploader runs. Beyond that it frees them, and the backup needs a new snapshot. The default is 1 GiB.
-        take_over: Let a store that was restored from `url` continue that backup, even if the original has uploaded more
-            commits since the restore. Later restores lack those commits, and the original is refused from then on.
+        take_over: Let a store that was restored from `url` continue that backup, which is needed once. Later restores
+            lack what the original has uploaded since the restore, and the original is refused from then on.
 
     Raises:
         ConfigError: The URL or a setting is not valid.

@@ -35,7 +35,7 @@ from kafkalite.system import signals
 @click.option(
     "--take-over",
     is_flag=True,
-    help="With a URL that STORE was restored from: replace the original store, even if it has uploaded more since.",
+    help="With a URL that STORE was restored from: replace the original store. Needed once.",
 )
 @uploader_options()
 @json_option

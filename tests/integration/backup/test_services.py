@@ -80,7 +80,7 @@ def test_the_loser_of_a_race_exits_with_an_error(tmp_path: Path) -> None:
         until(lambda: store.admin.stats().backup_lag_bytes == 0)
         with kafkalite.connect(restore(url, tmp_path / "new.klite").path) as new:
             new.topic("orders").append(b"new")
-            Uploader(new, url).sync()
+            Uploader(new, url, take_over=True).sync()
         store.topic("orders").append(b"old")
         assert child.wait() == 1
         assert "another uploader" in "".join(child.complaints)

@@ -523,7 +523,7 @@ def test_a_restored_store_takes_over_the_url(
     until = now() - timedelta(seconds=5) if goes_back else None
     new = Site(open_store(restore(site.url, site.directory / "new.klite", until=until).path), site.directory)
     new.append(5, 30)
-    new.uploader().sync()
+    new.uploader(take_over=True).sync()
     assert len(site.names("generations")) == 1 + goes_back
     site.append()
     for _ in range(2):
@@ -600,7 +600,7 @@ def test_a_leader_reports_that_a_restored_store_took_its_url(site: Site, open_st
     old = open_store(site.store.backup(site.directory / "old").path)
     new = open_store(restore(site.url, site.directory / "new").path)
     new.topic("orders").append(b"x")
-    Uploader(new, site.url).sync()
+    Uploader(new, site.url, take_over=True).sync()
     engine_of(old).set_replica(1, 0)
     engine_of(old).committer.leadership = None  # it leads
     uploader = Uploader(old, site.url)
@@ -669,7 +669,7 @@ def test_the_original_cannot_take_the_url_back_from_a_restored_store(site: Site)
     with kafkalite.connect(path) as new:
         new.topic("large").append_many([os.urandom(500_000)] * 6)
         new.delete_topic("large")
-        Uploader(new, site.url).sync()
+        Uploader(new, site.url, take_over=True).sync()
     assert kafkalite.vacuum(path).bytes_after < 3_000_000
     with kafkalite.connect(path) as new:
         new.topic("orders").append(b"after the restore")

@@ -118,7 +118,7 @@ def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store
         len({location.store.admin.stats().era // archive.RESTORE_ERAS for location in (site, drill, chosen, spare)})
         == 4
     )
-    upload(chosen)
+    upload(chosen, take_over=True)
     upload(chosen)
     flip(site.names("log")[-1])  # the object before it has the token too
     for other in (site, drill, spare):
@@ -129,12 +129,18 @@ def test_only_a_copy_of_the_current_history_takes_the_url(site: Site, open_store
 
 
 @pytest.mark.parametrize("new_records", [0, 3])
-def test_a_restored_copy_is_refused_if_the_backup_has_advanced(
-    site: Site, open_store: OpenStore, new_records: int
+@pytest.mark.parametrize("is_original_idle", [False, True])
+@pytest.mark.parametrize("is_replica", [False, True])
+def test_a_restored_copy_is_refused(
+    site: Site, open_store: OpenStore, new_records: int, is_original_idle: bool, is_replica: bool
 ) -> None:
     drill = copy_of(site, open_store, "drill")
     drill.append(new_records, 50)
-    upload(site)
+    if is_replica:
+        engine_of(drill.store).set_replica(1, 0)
+        engine_of(drill.store).committer.leadership = None  # it leads
+    if not is_original_idle:
+        upload(site)
 
     with pytest.raises(ConfigError, match="--take-over"):
         drill.uploader().sync()
@@ -143,9 +149,13 @@ def test_a_restored_copy_is_refused_if_the_backup_has_advanced(
     site.assert_restores()
 
 
-def test_a_copy_that_is_told_to_take_over_keeps_the_url(site: Site, open_store: OpenStore) -> None:
+@pytest.mark.parametrize("is_original_idle", [False, True])
+def test_a_copy_that_is_told_to_take_over_keeps_the_url(
+    site: Site, open_store: OpenStore, is_original_idle: bool
+) -> None:
     chosen = copy_of(site, open_store, "chosen")
-    upload(site)
+    if not is_original_idle:
+        upload(site)
 
     chosen.uploader(take_over=True).sync()
 
@@ -200,14 +210,14 @@ def test_a_claim_does_not_serve_a_copy_from_another_url(
     assert (foreign.store.admin.stats().era == chosen.store.admin.stats().era) == is_shared
     for _ in range(2):
         with pytest.raises(ConfigError, match="restored from it"):
-            upload(foreign)
-        upload(chosen)
+            upload(foreign, take_over=True)
+        upload(chosen, take_over=True)
     chosen.assert_restores()
 
 
 @pytest.mark.parametrize("directory", ["generations", "log"])
 def test_foreign_objects_do_not_hide_the_backups_owner(site: Site, open_store: OpenStore, directory: str) -> None:
-    upload(chosen := copy_of(site, open_store, "chosen"))
+    upload(chosen := copy_of(site, open_store, "chosen"), take_over=True)
     (site.bucket / name_of(directory, 99)).write_bytes(b"junk")
     for other in (site, Site(open_store(site.directory / "other"), site.directory)):
         with pytest.raises(ConfigError, match=r"restored from it|another store"):
@@ -229,7 +239,7 @@ def test_a_restore_needs_no_write_permission(site: Site, open_store: OpenStore, 
         latest = copy_of(site, open_store, "latest")
     with pytest.raises(ConfigError, match="credentials that may write"):
         upload(old)
-    upload(latest)
+    upload(latest, take_over=True)
     latest.assert_restores()
 
 
