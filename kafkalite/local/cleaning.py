@@ -34,6 +34,12 @@ class LocalGroups:
 
         return finished(engine, topic, partitions)
 
+    def unfinished_offsets(self, engine: Engine, topic: TopicState, partition: int) -> dict[str, int]:
+        """Return the first offset of a partition that each of the topic's groups has not finished."""
+        from kafkalite.local.groups.finished import unfinished_offsets  # noqa: PLC0415
+
+        return unfinished_offsets(engine, topic, partition)
+
     def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
         """Remove the retries of deleted records from all share groups of a topic.
 

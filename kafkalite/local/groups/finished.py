@@ -1,9 +1,10 @@
-"""Finds the records that all groups of a topic have finished, for the topic setting `delete_finished`.
+"""Finds the records that all groups of a topic have finished, for `delete_finished` and for tombstones.
 
 A group counts from the time it joins, not from its first commit: another group may finish every record before that.
-The groups that the setting names count even earlier.
+The groups that the topic setting `delete_finished` names count even earlier.
 
-With that setting, the cleaner removes those records. Its value is a bool, or group ids separated by commas.
+With that setting, the cleaner removes those records. Its value is a bool, or group ids separated by commas. In any
+compacted topic, the cleaner keeps the tombstones that a group has not finished.
 """
 
 from collections.abc import Iterable
@@ -22,23 +23,11 @@ from kafkalite.storage.snapshot import Snapshot
 
 def finished(engine: Engine, topic: TopicState, partitions: Iterable[int]) -> dict[int, int]:
     """Return the offset before which all groups have finished, for the partitions that have such records."""
-    setting = topic.settings["delete_finished"]
-    group_ids = engine.read(_groups_of_topic, topic)
-    if isinstance(setting, str):
-        group_ids.update(config.items(setting))
-    # `OffsetCommits` encodes the keys of one group's offsets, and decodes their values.
-    consumer_groups = {
-        group_id: OffsetCommits(group_id) for group_id in group_ids if not engine.read(is_share_group, group_id)
-    }
+    groups = _TopicGroups(engine, topic)
 
     def finished_end(snapshot: Snapshot, number: int) -> int:
         """Return the slowest group's offset in a partition, or 0 if no record before it is left."""
-        share_groups = set(snapshot.share_groups_of(topic.topic_id))
-        share_groups |= group_ids - consumer_groups.keys()
-        # A group that has no progress in this partition counts as offset 0, and so keeps all of its records.
-        offsets = [first_unfinished(snapshot, SharePartitionKey(group_id, topic, number)) for group_id in share_groups]
-        offsets += [committed_offset(snapshot, commits, topic, number) or 0 for commits in consumer_groups.values()]
-        slowest_offset = min(offsets, default=0)
+        slowest_offset = min(groups.offsets(snapshot, number).values(), default=0)
 
         # Kafka clients may commit any offset, even one after the end of the log.
         log_id = topic.log_id(number)
@@ -51,6 +40,36 @@ def finished(engine: Engine, topic: TopicState, partitions: Iterable[int]) -> di
         if end:
             ends[number] = end
     return ends
+
+
+def unfinished_offsets(engine: Engine, topic: TopicState, partition: int) -> dict[str, int]:
+    """Return the first offset of a partition that each group has not finished."""
+    return engine.read(_TopicGroups(engine, topic).offsets, partition)
+
+
+class _TopicGroups:
+    """The groups that count in a topic."""
+
+    def __init__(self, engine: Engine, topic: TopicState) -> None:
+        self._topic = topic
+        setting = topic.settings["delete_finished"]
+        group_ids = engine.read(_groups_of_topic, topic)
+        if isinstance(setting, str):
+            group_ids.update(config.items(setting))
+
+        self._share_groups = {group_id for group_id in group_ids if engine.read(is_share_group, group_id)}
+        # `OffsetCommits` encodes the keys of one group's offsets, and decodes their values.
+        self._consumer_groups = {group_id: OffsetCommits(group_id) for group_id in group_ids - self._share_groups}
+
+    def offsets(self, snapshot: Snapshot, number: int) -> dict[str, int]:
+        """Return each group's first unfinished offset in a partition. Without progress there, that is 0."""
+        topic = self._topic
+        offsets = {}
+        for group_id, commits in self._consumer_groups.items():
+            offsets[group_id] = committed_offset(snapshot, commits, topic, number) or 0
+        for group_id in self._share_groups.union(snapshot.share_groups_of(topic.topic_id)):
+            offsets[group_id] = first_unfinished(snapshot, SharePartitionKey(group_id, topic, number))
+        return offsets
 
 
 def _groups_of_topic(snapshot: Snapshot, topic: TopicState) -> set[str]:

@@ -12,6 +12,7 @@ Modules:
     key_index_size       measures a key index for `retention_bytes`
     log_start            raises a log start offset
     compaction           keeps the latest record of each key
+    lagging_groups       keeps tombstones for the groups that have not read them
     key_deletion         removes all records of one key
     producer_expiration  forgets idle producer ids and transactional ids
 

@@ -70,6 +70,7 @@ from kafkalite.storage import delayed, free_space, internal_logs
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG, NO_VERSION
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge, splitting
+from kafkalite.storage.cleaner.lagging_groups import LaggingGroups, OvertakenGroups
 from kafkalite.storage.cleaner.producer_expiration import expire_producers, expire_transactional_ids
 from kafkalite.storage.cleaner.retention import apply_retention, limits, raise_starts
 from kafkalite.storage.cleaner.segment_space import end_drained_segment, free_segments, merge_segments, squeeze_segments
@@ -112,6 +113,10 @@ SMALL_TABLE_ROWS: Final = 100
 WARNING_PERIOD_MS: Final = 86_400_000
 """The period for the sweeps that find groups whose unread records were removed."""
 NOT_COMPACTED: Final = "topic {!r}, partition {} is not compacted further"
+KEEPS_TOMBSTONES: Final = (
+    "topic {!r} keeps expired tombstones, because group {!r} has not read them: to remove them, let that group catch "
+    "up, delete it, or purge the store"
+)
 SWEPT: Final = ledger.MEMOS + b"swept"
 """The key of the row that says when any process last swept each large table."""
 MINUTE_MS: Final = 60_000
@@ -125,6 +130,9 @@ class Groups(Protocol):
 
     def finished(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> dict[int, int]:
         """Return the offset before which all groups have finished, for partitions that have such records."""
+
+    def unfinished_offsets(self, engine: Engine, topic: TopicState, partition: int) -> dict[str, int]:
+        """Return the first offset of a partition that each of the topic's groups has not finished."""
 
     def forget_retries(self, engine: Engine, topic: TopicState, partitions: Iterable[int]) -> None:
         """Remove the pending retries of records that no longer exist.
@@ -199,13 +207,34 @@ class Cleaner:
                         self._compact_partition(engine, topic, partition, force=False)
             changed_logs.update(engine)
 
-    def _compact_partition(self, engine: Engine, topic: TopicState, partition: int, *, force: bool) -> int:
+    def _compact_partition(
+        self,
+        engine: Engine,
+        topic: TopicState,
+        partition: int,
+        *,
+        force: bool,
+        overtaken: OvertakenGroups | None = None,
+    ) -> int:
         """Compact a partition if that is due, or with `force`; return how many records were removed."""
-        removed_count = compaction.compact(engine, topic.log_id(partition), topic.settings, force=force)
-        if removed_count:
-            groups = self._groups()
-            if groups:
-                groups.forget_retries(engine, topic, [partition])
+        groups = self._groups()
+
+        def read_offsets() -> dict[str, int]:
+            return groups.unfinished_offsets(engine, topic, partition) if groups else {}
+
+        lagging = LaggingGroups(read_offsets, overtakes=overtaken is not None)
+        try:
+            removed_count = compaction.compact(engine, topic.log_id(partition), topic.settings, lagging, force=force)
+        finally:  # A compaction that fails may have removed tombstones too.
+            if overtaken is not None:
+                for group_id in lagging.group_ids():
+                    overtaken.add(group_id, topic.name, partition)
+
+        if force and overtaken is None:  # The store is full, or a user expects the tombstones to go.
+            for group_id in lagging.group_ids():
+                self._warn_once(KEEPS_TOMBSTONES.format(topic.name, group_id))
+        if removed_count and groups:
+            groups.forget_retries(engine, topic, [partition])
         return removed_count
 
     def _start_merging(self) -> None:
@@ -414,12 +443,15 @@ class Cleaner:
         *,
         force: bool = False,
         purges: bool = False,
+        overtaken: OvertakenGroups | None = None,
         progress: Progress | None = None,
     ) -> CompactReport:
         """Remove records that topics need not keep, and free their space; forget idle producers.
 
         With `force`, also compact logs with few new records, and merge. If it `purges`, also erase the bytes of removed
-        records (`purge`). Raises `StoreBusyError` if CLEANER is not free within the timeout.
+        records (`purge`). With `overtaken`, tombstones do not wait for groups, and those groups are added to it.
+
+        Raises `StoreBusyError` if CLEANER is not free within the timeout.
         """
         engine = self._engine()
         if engine is None:
@@ -427,7 +459,9 @@ class Cleaner:
         engine.check_open()
 
         with self.locked(engine, timeout):
-            report = self._clean(engine, Effort.REGULAR, math.inf, force=force, purges=purges, progress=progress)
+            report = self._clean(
+                engine, Effort.REGULAR, math.inf, force=force, purges=purges, overtaken=overtaken, progress=progress
+            )
         if not purges:
             return report
 
@@ -445,6 +479,7 @@ class Cleaner:
         *,
         force: bool = False,
         purges: bool = False,
+        overtaken: OvertakenGroups | None = None,
         progress: Progress | None = None,
     ) -> CompactReport:
         """Run all phases of a cleaning. The caller holds CLEANER.
@@ -466,7 +501,9 @@ class Cleaner:
         freed_bytes = 0
         while not engine.is_following:  # A follower cannot append. It receives the leader's removals instead.
             try:
-                report = self._remove_records(engine, force or is_short_of_space, progress or do_nothing, merges=force)
+                report = self._remove_records(
+                    engine, force or is_short_of_space, progress or do_nothing, merges=force, overtaken=overtaken
+                )
                 break
             except StoreFullError:
                 # Free what was removed so far, and try again if that has made room.
@@ -526,15 +563,26 @@ class Cleaner:
 
     def compact(self, purges: bool, progress: Progress | None = None) -> CompactReport:
         """Clean because a user has asked for it. A purge then waits for the other replicas."""
-        report = self.clean(force=True, purges=purges, progress=progress)
+        if not purges:
+            return self.clean(force=True, progress=progress)
+
+        overtaken = OvertakenGroups()
+        try:
+            report = self.clean(force=True, purges=True, overtaken=overtaken, progress=progress)
+        except BaseException:
+            # The tombstones are gone, so the next purge could not report these groups.
+            for note in overtaken.notes():
+                rarely.warning("%s", note)
+            raise
         engine = self._engine()
-        if not purges or engine is None:
+        if engine is None:
             return report
 
         warnings = purge.warnings_about_originals(engine.current_location())
         report = report._replace(problems=(*report.problems, *warnings))
         locked = partial(self.locked, engine, DEFAULT_TIMEOUT)
-        report = report._replace(notes=purge.notes_on_remaining_keys(engine, _all_topics(engine), locked))
+        key_notes = purge.notes_on_remaining_keys(engine, _all_topics(engine), locked)
+        report = report._replace(notes=(*overtaken.notes(), *key_notes))
 
         # Only a replicated store has a `leadership`, through which it learns how far the other replicas have purged.
         leadership = engine.committer.leadership
@@ -619,7 +667,9 @@ class Cleaner:
             self._warned.add((subject, ""))
             rarely.warning("%s", subject + details, exc_info=exc_info)
 
-    def _remove_records(self, engine: Engine, force: bool, progress: Progress, *, merges: bool) -> CompactReport:
+    def _remove_records(
+        self, engine: Engine, force: bool, progress: Progress, *, merges: bool, overtaken: OvertakenGroups | None
+    ) -> CompactReport:
         """Apply retention, expire groups and transactional ids, and compact. All of that appends to the journal.
 
         With `force`, logs that are not due are compacted too. If `merges` is also set, the other logs are merged,
@@ -648,7 +698,9 @@ class Cleaner:
             progress(number, len(partitions))
             with self._isolated(NOT_COMPACTED.format(topic.name, partition), problems):
                 if topic.is_compacted:
-                    superseded_count += self._compact_partition(engine, topic, partition, force=force)
+                    superseded_count += self._compact_partition(
+                        engine, topic, partition, force=force, overtaken=overtaken
+                    )
                 else:
                     batch_count, _ = merging.merge(engine, log_id, topic, force=True)
                     merged_count += batch_count

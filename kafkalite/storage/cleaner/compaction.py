@@ -10,7 +10,8 @@ the cleaner is stopped.
 tombstones      A record with a null value says that its key was deleted. The first compaction that keeps it records
                 in its batch when it may be removed: `delete_retention_ms` later (Kafka's delete horizon, KIP-534). By
                 then all older records of its key are gone. Tombstones cause a compaction only `delete_retention_ms`
-                after the last one, so with steady deletes each may stay up to twice that long.
+                after the last one, so with steady deletes each may stay up to twice that long. An expired tombstone
+                also stays while a group has not passed it (`lagging_groups`).
 transactions    Compaction ends before the first open transaction. Before that, committed records become plain
                 ones. Aborted records and control batches are removed, except for a control batch at the very end:
                 librdkafka's position passes that, but not an empty batch, and applications wait for it to reach the
@@ -33,7 +34,7 @@ the last compaction.
 """
 
 import contextlib
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, compress, repeat, takewhile
 from operator import le
@@ -63,6 +64,7 @@ from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.split import LOOKUP_BATCH_BYTES
 from kafkalite.storage.cleaner import published, retention
+from kafkalite.storage.cleaner.lagging_groups import LaggingGroups
 from kafkalite.storage.cleaner.timestamps import of_records
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, ledger, replacements
@@ -95,6 +97,8 @@ LOOKUP_RECORDS: Final = 24
 """The maximum number of records in a copy that is made for lookups by key."""
 LOOKUP_BYTES: Final = 2 * KIB
 """A copy for lookups exceeds this size only to reach `MIN_LOOKUP_RECORDS`: fewer records would hardly compress."""
+MIN_RECHECK_MS: Final = 3_600_000
+"""The minimum time until a log is read again only to see whether its groups have passed expired tombstones."""
 NO_PRODUCER: Final = (-1, -1, -1)
 """The producer id, producer epoch and base sequence of a batch without a producer."""
 MAX_OFFSET_DELTA: Final = 2**31 - 1
@@ -216,9 +220,18 @@ class RetainedBatch(NamedTuple):
 
 
 def filter_batch(
-    log_batch: LogBatch, latest: KeyOffsetMap, remembered: Collection[int], now_ms: int, delete_retention_ms: int
+    log_batch: LogBatch,
+    latest: KeyOffsetMap,
+    remembered: Collection[int],
+    now_ms: int,
+    delete_retention_ms: int,
+    is_awaited: Callable[[int], bool],
 ) -> RetainedBatch:
-    """Return the part of a batch that survives compaction. `remembered` has the base offsets of remembered batches."""
+    """Return the part of a batch that survives compaction.
+
+    `remembered` has the base offsets of remembered batches. `is_awaited` is called with the offset of each expired
+    tombstone, and returns whether it stays.
+    """
     row, envelope, _ = log_batch
     is_separate = envelope.base_offset in remembered
     if not envelope.count or envelope.is_control or envelope.base_offset in latest.aborted:
@@ -246,8 +259,9 @@ def filter_batch(
         # A batch with `DELETE_HORIZON` stores the horizon in place of its base timestamp.
         horizon_ms = envelope.base_timestamp if has_horizon else new_horizon_ms
         if horizon_ms <= now_ms:
-            flags = zip(keep_mask, tombstone_mask, strict=True)
-            keep_mask = [is_kept and not is_tombstone for is_kept, is_tombstone in flags]
+            for number in compress(range(len(keep_mask)), tombstone_mask):
+                if keep_mask[number]:
+                    keep_mask[number] = is_awaited(columns.offsets[number])
         keeps_tombstones = any(compress(keep_mask, tombstone_mask))
         if not keeps_tombstones:
             horizon_ms = None
@@ -484,13 +498,15 @@ def compacted(
 # In a store
 
 
-def compact(engine: Engine, log_id: int, settings: Mapping[str, Any], *, force: bool = False) -> int:
+def compact(
+    engine: Engine, log_id: int, settings: Mapping[str, Any], groups: LaggingGroups, *, force: bool = False
+) -> int:
     """Compact a log if that is worthwhile, or with `force`; return how many records were removed.
 
     Raises `CorruptRecordError` at a damaged batch, and `UnsupportedError` at one whose codec is not installed, after it
     has compacted all batches before.
     """
-    compaction = _LogCompaction(engine, log_id, settings)
+    compaction = _LogCompaction(engine, log_id, settings, groups)
     with engine.reading, engine.snapshot() as transaction:
         has_work = force or due_ms(engine, transaction, log_id, settings) <= clock.now_ms()
 
@@ -544,10 +560,11 @@ def due_ms(engine: Engine, transaction: lmdb.Transaction, log_id: int, settings:
 class _LogCompaction:
     """The compaction of one log, in one or more chunks. `_clean_end` is the offset up to which it is compacted."""
 
-    def __init__(self, engine: Engine, log_id: int, settings: Mapping[str, Any]) -> None:
+    def __init__(self, engine: Engine, log_id: int, settings: Mapping[str, Any], groups: LaggingGroups) -> None:
         self._engine = engine
         self._log_id = log_id
         self._settings = settings
+        self._groups = groups
         self._now_ms = clock.now_ms()
 
         self.removed_count = 0
@@ -640,6 +657,7 @@ class _LogCompaction:
         """Yield what survives of each batch before `end`. Update `removed_count`, the hints and the horizon."""
         remembered = self._engine.read_index(index.remembered_batches, self._log_id)
         delete_retention_ms = self._settings["delete_retention_ms"]
+        recheck_ms = min(self._now_ms + max(delete_retention_ms, MIN_RECHECK_MS), LATEST_TIMESTAMP)
         horizons: set[int] = set()
         for row in published.forward(self._engine, self._log_id):
             if row.last_offset >= end:
@@ -648,12 +666,16 @@ class _LogCompaction:
             if log_batch.envelope.is_control and row.last_offset + 1 == end:
                 break  # A final marker stays, because librdkafka's position would not pass an empty batch there.
 
-            retained_batch = filter_batch(log_batch, latest, remembered, self._now_ms, delete_retention_ms)
+            retained_batch = filter_batch(
+                log_batch, latest, remembered, self._now_ms, delete_retention_ms, self._groups.keep
+            )
             if retained_batch.is_changed:
                 self.removed_count += retained_batch.envelope.count - len(retained_batch.columns.values)
             self._unsaved_hints += retained_batch.hints
             if retained_batch.horizon_ms is not None:
-                horizons.add(retained_batch.horizon_ms)
+                # The past horizon of a tombstone that a group keeps would make every cleaning read the whole log.
+                has_expired = retained_batch.horizon_ms <= self._now_ms
+                horizons.add(recheck_ms if has_expired else retained_batch.horizon_ms)
             yield retained_batch
 
         if horizons:

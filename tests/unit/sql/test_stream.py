@@ -101,7 +101,7 @@ def test_a_statement_that_has_missed_a_tombstone_stops(
 def remove_tombstones(store: kafkalite.Store, clock: ManualClock, name: str) -> None:
     for _ in range(2):
         clock.advance(1)
-        store.compact()
+        store.compact(purge=True)  # Only a purge overtakes a statement's group.
     assert all(record.value for record in store.topic(name).read())
 
 

@@ -73,7 +73,7 @@ class Log:
             for stored in cleanable:
                 latest.add(stored)
 
-        rests = (filter_batch(candidate, latest, remembered, now_ms, 1000) for candidate in cleanable)
+        rests = (filter_batch(candidate, latest, remembered, now_ms, 1000, lambda _: False) for candidate in cleanable)
         replaced = 0
         for copy in compacted(LOG, rests):
             data = copy.batch.prefix(copy.base_offset, 0) + copy.batch.fields + copy.batch.payload
