@@ -16,6 +16,7 @@ Modules:
     progress        stores how far each partition is copied
     offset_map      maps the source's offsets to the target's
     group_offsets   translates the offsets of groups
+    position        shows the progress in the source, as a group
     omissions       reports what is not copied
 
 Terms:
@@ -27,7 +28,7 @@ Terms:
     *stretch*       Copied records whose offsets are consecutive in both topics.
     *omission*      Something that the source has, and the mirror does not copy.
 
-Claim and log are terms of `backend`, and marker is from `formats`.
+Claim and log are terms of `backend`, and marker and position group are from `formats`.
 """
 
 from kafkalite.mirror.mirror import Mirror, Status

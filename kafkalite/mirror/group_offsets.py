@@ -1,29 +1,54 @@
 """Translates the committed offsets of consumer groups and the start offsets of share groups, for the target.
 
-A group that has members in the target is skipped. Any other group gets the offset that corresponds to its offset in the
-source. That offset only moves forward, unless the mirror itself committed the current one: members may have consumed in
-the meantime. The offsets in a combined topic are not mirrored: a group would skip the records of the other sources.
+A group that the target uses is never moved, because it would skip records. That is one that has or had members there,
+or has an offset that no mirror gave it. To know that after a restart too, a mirror stores an offset in its progress
+before it commits it. Any other group gets the offset that corresponds to its offset in the source.
+
+The offsets in a combined topic are not mirrored: a group would skip the records of the other sources. Nor are those of
+position groups, which describe the readers of the source.
 
 A share group's start offset is that of its first unfinished record. The rest of its state is not mirrored, so the
 records after that offset are delivered in the target even if they are finished in the source.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
 
 from kafkalite import GroupInfo, Store, TopicPartition
 from kafkalite.errors import GroupNotEmptyError, OffsetOutOfRangeError, StorePermissionError, UnsupportedError
+from kafkalite.formats.position_groups import is_position_group
 from kafkalite.mirror.mirrored_topic import MirroredTopic
 from kafkalite.mirror.omissions import Omissions
+from kafkalite.mirror.progress import MirroredOffset, MirroredOffsets, Route, StoredProgress
 
 Committed = dict[str, dict[TopicPartition, int]]
 """The next offset of each partition, by group."""
 
 
+class _Move(NamedTuple):
+    """The change of one group's offsets in the target."""
+
+    offsets: dict[TopicPartition, MirroredOffset]
+    """The new offsets, by the source's partition."""
+    target_offsets: dict[TopicPartition, int]
+    """The same, by the target's partition."""
+    final: dict[TopicPartition, int]
+    """The source offsets that need no further work afterward."""
+
+
 class GroupOffsetSync:
     """The groups of one mirror."""
 
-    def __init__(self, source: Store, target: Store, topics: Mapping[str, MirroredTopic], omissions: Omissions) -> None:
-        """`topics` are those of the session, which updates them in place."""
+    def __init__(
+        self,
+        source: Store,
+        target: Store,
+        topics: Mapping[str, MirroredTopic],
+        omissions: Omissions,
+        save_progress: Callable[[], None],
+    ) -> None:
+        """The session updates `topics` in place. `save_progress` commits the progress of their `unsaved` partitions."""
+        self._save_progress = save_progress
         self._topics = topics
         self._source = source
         self._target = target
@@ -32,14 +57,20 @@ class GroupOffsetSync:
         """The ids of the source's share groups."""
         self._synced: Committed = {}
         """The source offsets that need no further work."""
-        self._written: Committed = {}
-        """The target offsets that this mirror committed."""
+        self._stored: dict[tuple[Route, int], MirroredOffsets] = {}
+        """By route and partition, the offsets that any mirror has given to the target's groups."""
         self._combined: set[str] = set()
         """The topics whose offsets are not mirrored."""
 
+    def learn(self, known: StoredProgress) -> None:
+        """Take the offsets that mirrors have given to groups from a read of their progress."""
+        for route, partitions in known.progress.items():
+            for number, progress in partitions.items():
+                self._stored[route, number] = progress.groups
+
     def committed(self) -> Committed:
         """Return the offsets that groups have committed in the source."""
-        groups = self._source.admin.groups()
+        groups = [group for group in self._source.admin.groups() if not is_position_group(group.group_id)]
         self._share_groups = {group.group_id for group in groups if group.type == "Share"}
         return _committed(groups)
 
@@ -61,18 +92,87 @@ class GroupOffsetSync:
                 f"{subject}: its copy has other sources or fewer partitions, so the offsets cannot be translated",
             )
 
-        groups = self._target.admin.groups()
-        in_target = _committed(groups)
-        active = {group.group_id for group in groups if group.members}
-        is_share_in_target = {group.group_id: group.type == "Share" for group in groups}
+        groups = {group.group_id: group for group in self._target.admin.groups()}
+        in_target = _committed(groups.values())
+        self._forget_outdated(in_target)
+
+        moves = {}
         for group_id, offsets in changed.items():
-            is_share = group_id in self._share_groups
-            if is_share_in_target.get(group_id, is_share) != is_share:
-                self._report(group_id, "the target has another type of group with this id; delete that one")
-            elif group_id in active:
-                self._report(group_id, "it has members in the target")
+            move = self._translate(group_id, offsets, in_target.get(group_id, {}))
+            obstacle = self._obstacle(groups[group_id], move) if group_id in groups else None
+            if obstacle:
+                self._report(group_id, obstacle)
             else:
-                self._commit(group_id, offsets, in_target.get(group_id, {}))
+                moves[group_id] = move
+                self._remember(group_id, move)
+        self._save_progress()
+
+        for group_id, move in moves.items():
+            if self._commit(group_id, move):
+                in_target.setdefault(group_id, {}).update(move.target_offsets)
+        self._forget_outdated(in_target)
+        self._save_progress()
+
+    def _obstacle(self, group: GroupInfo, move: _Move) -> str | None:
+        """Return why a group of the target must not be moved, if so."""
+        is_share = group.group_id in self._share_groups
+        if (group.type == "Share") != is_share:
+            return "the target has another type of group with this id; delete that one"
+        if group.members:
+            return "it has members in the target"
+        if move.target_offsets and self._is_used(group):
+            return (
+                "the target has its own group with this id, which is not moved. To give it the source's offsets "
+                "instead, delete it there"
+            )
+        return None
+
+    def _is_used(self, group: GroupInfo) -> bool:
+        """Return whether a group of the target has had members, or has offsets that no mirror gave it."""
+        mirrored = {
+            (route.target_topic, number, offset.target)
+            for (route, number), groups in self._stored.items()
+            for offset in groups.get(group.group_id, ())
+        }
+        is_share = group.type == "Share"
+        # A member raises a consumer group's epoch from 0. Apache Kafka reports no epoch, but a group that has only
+        # been given offsets is classic there.
+        if (group.type == "Consumer" and group.epoch != 0) or (group.type == "Classic" and group.epoch > 0):
+            return True
+
+        for partition in group.partitions:
+            if partition.delayed or partition.failed_attempts:
+                return True
+            if partition.committed is None or (partition.topic, partition.partition, partition.committed) in mirrored:
+                continue
+            # A share group is at the log start where it has no offset yet, and where retention has passed it.
+            if not (is_share and mirrored and partition.committed == partition.start):
+                return True
+        return False
+
+    def _remember(self, group_id: str, move: _Move) -> None:
+        """Add a group's new offsets to the progress, beside the old ones: the mirror may be killed before the move."""
+        for (name, number), offset in move.offsets.items():
+            topic = self._topics[name]
+            offsets = topic.partitions[number].groups.setdefault(group_id, [])
+            offsets[:] = [*(old for old in offsets if old.target != offset.target), offset]
+            topic.unsaved.add(number)
+
+    def _forget_outdated(self, in_target: Committed) -> None:
+        """Reduce the progress to the offsets that the target's groups have now."""
+        for topic in self._topics.values():
+            for number, progress in enumerate(topic.partitions):
+                target_partition = TopicPartition(topic.route.target_topic, number)
+                groups = {}
+                for group_id, offsets in progress.groups.items():
+                    current = in_target.get(group_id, {}).get(target_partition)
+                    if matching := [offset for offset in offsets if offset.target == current]:
+                        groups[group_id] = matching
+
+                if groups != progress.groups:
+                    progress.groups = groups
+                    topic.unsaved.add(number)
+                self._stored[topic.route, number] = progress.groups
 
     def _subject(self, group_id: str) -> str:
         kind = "share group" if group_id in self._share_groups else "consumer group"
@@ -95,54 +195,49 @@ class GroupOffsetSync:
             and topic_partition.partition < len(self._topics[topic_partition.topic].partitions)
         }
 
-    def _commit(self, group_id: str, offsets: dict[TopicPartition, int], in_target: dict[TopicPartition, int]) -> None:
-        """Translate and commit a group's offsets. `in_target` has those that the group has in the target now."""
-        written = self._written.setdefault(group_id, {})
-        updates = {}
-        synced = {}
+    def _translate(
+        self, group_id: str, offsets: dict[TopicPartition, int], in_target: dict[TopicPartition, int]
+    ) -> _Move:
+        """Translate a group's source offsets. `in_target` has those that the group has in the target now."""
+        move = _Move({}, {}, {})
         for topic_partition, offset in offsets.items():
-            topic = self._topics[topic_partition.topic]
+            name, number = topic_partition
+            topic = self._topics[name]
             if topic.is_combined:
                 continue
-            translated, is_final = topic.offset_in_target(topic_partition.partition, offset)
+            translated, is_final = topic.offset_in_target(number, offset)
             if is_final:
-                synced[topic_partition] = offset
+                move.final[topic_partition] = offset
 
-            target_partition = TopicPartition(topic.route.target_topic, topic_partition.partition)
+            target_partition = TopicPartition(topic.route.target_topic, number)
             current = in_target.get(target_partition)
-            # An offset moves backward only if it is still the one that this mirror committed.
-            if (
-                current is None
-                or current < translated
-                or (current > translated and current == written.get(target_partition))
-            ):
-                updates[target_partition] = translated
+            earlier = topic.partitions[number].groups.get(group_id, ())
+            # A translation may be only a lower bound, so a lower one counts only if the group was rewound.
+            is_estimate = any(old.source <= offset and old.target > translated for old in earlier)
+            if translated != current and not is_estimate:
+                move.offsets[topic_partition] = MirroredOffset(offset, translated)
+                move.target_offsets[target_partition] = translated
+        return move
 
-            subject = f"{self._subject(group_id)} in partition {topic_partition.partition} of topic {topic.name!r}"
-            if is_final and current is not None and current > translated and target_partition not in updates:
-                self._omissions.add(
-                    subject,
-                    f"{subject}: the group is at offset {current} in the target, and is not moved back to "
-                    f"{translated}. If you have rewound it in the source, rewind it in the target too",
-                )
-            else:
-                self._omissions.remove(subject)
-
+    def _commit(self, group_id: str, move: _Move) -> bool:
+        """Move a group in the target, and return whether that has succeeded."""
+        has_moved = False
         try:
-            self._alter(group_id, updates)
+            self._alter(group_id, move.target_offsets)
         except (GroupNotEmptyError, OffsetOutOfRangeError) as error:
             # An offset is out of range if it is after an open transaction in the target.
             self._report(group_id, error)
-            return
+            return False
         except (UnsupportedError, StorePermissionError) as error:
             if group_id not in self._share_groups:
                 raise
             # The target cannot take share groups. It is not asked again until the group has moved.
             self._report(group_id, f"its finished records would be delivered again in the target ({error})")
         else:
-            written |= updates
+            has_moved = True
             self._omissions.remove(self._subject(group_id))
-        self._synced.setdefault(group_id, {}).update(synced)
+        self._synced.setdefault(group_id, {}).update(move.final)
+        return has_moved
 
     def _alter(self, group_id: str, offsets: dict[TopicPartition, int]) -> None:
         if not offsets:

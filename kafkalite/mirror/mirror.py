@@ -19,7 +19,7 @@ from itertools import accumulate
 from time import monotonic, time
 from typing import Final, Literal, NamedTuple
 
-from kafkalite import KafkaliteError, OutcomeUnknownError, Store, Transaction, connect
+from kafkalite import KafkaliteError, OutcomeUnknownError, Store, TopicPartition, Transaction, connect
 from kafkalite.api.topic import without_interceptors
 from kafkalite.errors import (
     ConfigError,
@@ -27,7 +27,9 @@ from kafkalite.errors import (
     KafkaTimeoutError,
     ProducerFencedError,
     StoreGoneError,
+    StoreLocationError,
     StoreNotFoundError,
+    StorePermissionError,
     TopicSettingsError,
     UnknownTopicError,
 )
@@ -42,6 +44,7 @@ from kafkalite.mirror.destination import (
 from kafkalite.mirror.group_offsets import Committed, GroupOffsetSync
 from kafkalite.mirror.mirrored_topic import MirroredTopic
 from kafkalite.mirror.omissions import GROUP_OFFSETS, Omissions
+from kafkalite.mirror.position import SourcePosition
 from kafkalite.mirror.progress import (
     OPEN_TRANSACTION_SECONDS,
     TOPIC,
@@ -63,7 +66,7 @@ POLL_SECONDS: Final = 0.1
 IDLE_FACTOR: Final = 4
 """An idle mirror sleeps this many times as long as its poll took, which limits the load on large clusters."""
 GROUP_SECONDS: Final = 1.0
-"""How often group offsets are synchronized."""
+"""How often group offsets are synchronized, or the position of a mirror with a name is stored in its source."""
 TOPIC_SECONDS: Final = 5.0
 """How often new topics and changed settings are synchronized, and scheduled records are counted."""
 RETRY_SECONDS: Final = 5.0
@@ -140,6 +143,8 @@ class Mirror:
     A share group continues at its first unfinished record, unless the source or the target is Apache Kafka. Scheduled
     records, users and ACLs are not copied: see `not_copied`.
 
+    A group that the target uses itself is never moved: one that has had members there, or has offsets of its own.
+
     Several sources can write into one topic of the target, each in its own order. Such a topic gets no group offsets,
     and must not be compacted. The same applies to a copy with fewer partitions than its source.
 
@@ -152,7 +157,8 @@ class Mirror:
         prefix: Text to put before the names of the copies that are not in `rename`.
         name: Identifies this mirror among those of the same source, in up to 100 of the characters
             `a-z A-Z 0-9 . _ -`. Clones of one store need different names. Do not change it later. A mirror with a name
-            is one of several, so it copies no group offsets.
+            is one of several, so it copies no group offsets. If it may write to its source, and that is not Apache
+            Kafka, it shows there as the group `kafkalite-mirror-NAME`, for which `delete_finished` and tombstones wait.
         sync_settings: Whether existing copies follow the source's settings and partition count. Otherwise a copy gets
             them only when the mirror creates it.
         source_config: The `config=` for connecting to the source, such as TLS and SASL settings.
@@ -233,8 +239,15 @@ class Mirror:
             self._active_at = time()
             try:
                 with ExitStack() as stack:
-                    source, target = self._connect(stack)
-                    session = MirrorSession(source, target, self._plan, self._report, self._omissions)
+                    source = stack.enter_context(self._connect_source())
+                    position = SourcePosition(source, self._plan.name)
+                    try:
+                        target = self._connect_target(stack, source)
+                    except KafkaliteError as error:
+                        if error.retriable:
+                            position.hold(self._plan.selects)
+                        raise
+                    session = MirrorSession(source, target, position, self._plan, self._report, self._omissions)
                     has_started = True
                     session.run(self._stop, until)
                 break
@@ -258,9 +271,16 @@ class Mirror:
             self._stop.wait(RETRY_SECONDS)
         return self._status
 
-    def _connect(self, stack: ExitStack) -> tuple[Store, Store]:
-        """Open the source and the target until `stack` closes. A missing target is created."""
-        source = stack.enter_context(connect(self._source, create=False, read_only=True, config=self._source_config))
+    def _connect_source(self) -> Store:
+        """Open the source. Only a mirror with a name writes to it, and can do without that."""
+        if self._plan.name:
+            # These are the errors of a store that can only be read, such as one with hard links.
+            with suppress(StoreLocationError, StorePermissionError):
+                return connect(self._source, create=False, config=self._source_config)
+        return connect(self._source, create=False, read_only=True, config=self._source_config)
+
+    def _connect_target(self, stack: ExitStack, source: Store) -> Store:
+        """Open the target until `stack` closes. A missing one is created."""
         try:
             target = stack.enter_context(connect(self._target, create=False, config=self._target_config))
         except StoreNotFoundError:
@@ -268,7 +288,7 @@ class Mirror:
                 create_private(self._target)
             target = stack.enter_context(connect(self._target, config=self._target_config))
             target.admin.copy_permissions(source)
-        return source, target
+        return target
 
     def _report(self, records: int, lag: int) -> None:
         self._outage.end()
@@ -281,12 +301,20 @@ class MirrorSession:
     """Two open stores and the topics that are copied between them. It cannot be used after an error."""
 
     def __init__(
-        self, source: Store, target: Store, plan: MirrorPlan, report: Callable[[int, int], object], omissions: Omissions
+        self,
+        source: Store,
+        target: Store,
+        position: SourcePosition,
+        plan: MirrorPlan,
+        report: Callable[[int, int], object],
+        omissions: Omissions,
     ) -> None:
         if source.admin.cluster_id == target.admin.cluster_id:
             raise ConfigError("the source and the target are the same store, or one is a backup of the other")
         self._source = source
         self._target = target
+        self._position = position
+        self._position_due = 0.0
         self._plan = plan
         self._report = report
         """Called with the number of records that were just copied, and the lag."""
@@ -309,7 +337,8 @@ class MirrorSession:
         self._known: StoredProgress | None = None
         """The last read of the progress topic."""
 
-        self._groups = GroupOffsetSync(source, target, self._topics, omissions)
+        save_progress = partial(self._save_progress, with_stretches=False)
+        self._groups = GroupOffsetSync(source, target, self._topics, omissions, save_progress)
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
             self._commit_bytes = min(COMMIT_BYTES, target.settings["max_commit_bytes"] // 2)
@@ -346,6 +375,7 @@ class MirrorSession:
 
             if topics_due <= now:
                 self._sync_topics(stop)
+                self._update_position()
                 # This precedes the copying, so that a record that becomes due in between is not missed by both.
                 self._omissions.find_scheduled(self._topics.values())
                 topics_due = now + TOPIC_SECONDS
@@ -367,13 +397,27 @@ class MirrorSession:
                 wait_seconds = OPEN_TRANSACTION_SECONDS if until else GROUP_SECONDS
                 self._sync_groups(changed, stop, wait_seconds)
 
+            is_last = until == "end" or stop.is_set()
+            self._update_position(is_last=is_last)
             self._report(0, self._lag())
             if until == "end" and self._malformed:
                 raise next(iter(self._malformed.values()))
-            if until == "end" or stop.is_set():
+            if is_last:
                 return
             if not copied_count:
                 stop.wait(max(POLL_SECONDS, IDLE_FACTOR * (monotonic() - now)))
+
+    def _update_position(self, *, is_last: bool = False) -> None:
+        """Show the progress in the source, if that is due. All records that were read must have been committed."""
+        if not self._plan.name or (monotonic() < self._position_due and not is_last):
+            return
+        offsets = {
+            TopicPartition(topic.name, number): progress.next_offset
+            for topic in self._topics.values()
+            for number, progress in enumerate(topic.partitions)
+        }
+        self._position.update(offsets, self._target.admin.cluster_id)
+        self._position_due = monotonic() + GROUP_SECONDS
 
     def _routes(self) -> list[Route]:
         source_id = self._source.admin.cluster_id
@@ -434,6 +478,7 @@ class MirrorSession:
 
         self._topics |= {topic.name: topic for topic in added}
         self._known = known
+        self._groups.learn(known)
         for topic in self._topics.values():
             topic.find_other_sources(known)
         self._find_other_sources()
@@ -442,6 +487,7 @@ class MirrorSession:
         """Read the progress that mirrors have written since the last call. Raises `TopicSettingsError`."""
         if not all(topic.has_other_sources for topic in self._topics.values()):
             self._known = read_progress(self._progress_topic, after=self._known)
+            self._groups.learn(self._known)
             for topic in self._topics.values():
                 topic.find_other_sources(self._known)
                 topic.check_combination()
@@ -501,6 +547,7 @@ class MirrorSession:
             while (start := commit.add(topic, batch, start, self._commit_bytes)) < len(batch):
                 count += self._commit(commit)
                 commit = MirrorCommit()
+                self._update_position()
                 if stop.is_set():
                     return count
         return count + self._commit(commit)

@@ -32,7 +32,16 @@ from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
-from kafkalite.mirror.progress import PartitionProgress, RawBatch, RawTopic, Route, StoredProgress, checksum, rarely
+from kafkalite.mirror.progress import (
+    MirroredOffsets,
+    PartitionProgress,
+    RawBatch,
+    RawTopic,
+    Route,
+    StoredProgress,
+    checksum,
+    rarely,
+)
 from kafkalite.runtime.log import log
 
 MIRRORED_SETTINGS: Final = (
@@ -73,6 +82,8 @@ class MirroredTopic:
         """How many partitions had progress at `resume`. If the copy has started over, the source may have fewer."""
         self._reported_ends: dict[int, int] = {}
         """The offsets up to which earlier runs have reported removed records, if they have copied none."""
+        self._earlier_groups: dict[int, MirroredOffsets] = {}
+        """The offsets that earlier runs have given to groups. They outlast the progress if the copy starts over."""
 
         self._topic_ids = [urlsafe_b64decode(topic.topic_id + "==").hex() for topic in (self.source, self.target)]
         """The ids of the source's topic and of the target topic, in hexadecimal."""
@@ -124,6 +135,7 @@ class MirroredTopic:
                 )
         self.verify(known)
         self.stored_partition_count = len(own)
+        self._earlier_groups = {number: progress.groups for number, progress in enumerate(own)}
         self._reported_ends = {
             number: progress.next_offset
             for number, progress in enumerate(own)
@@ -287,8 +299,11 @@ class MirroredTopic:
             start = log_starts[number]
             target_partition = number % len(ends)
             offsets = OffsetTranslator([Stretch(start, ends[target_partition], 0)])
+            groups = self._earlier_groups.get(number, {})
             self.partitions.append(
-                PartitionProgress(self.route.source_id, self._topic_ids, target_partition, start, offsets)
+                PartitionProgress(
+                    self.route.source_id, self._topic_ids, target_partition, start, offsets, groups=groups
+                )
             )
             reported_end = self._reported_ends.get(number, 0)
             if reported_end < start:

@@ -10,7 +10,9 @@ cluster id: `orders/3/orders//iY1wSg…`. So each source of a target topic has i
      "last": [1499, 2774650413],      the last copied record: its offset and its checksum
      "previous": [1498, 80211377],    the one before it, or null
      "newest": [2, 1357041600000],    the greatest leader epoch and timestamp of the copied records
-     "runs": [[0, 0, 1400], …]}       the stretches; those of the last transaction may be missing
+     "runs": [[0, 0, 1400], …],       the stretches; those of the last transaction may be missing
+     "groups": {"billing": [[9, 7]]}} the offset that the mirror has given each group, in the source and in the target.
+                                      While it moves a group, both the old and the new pair are listed. May be missing
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
 without a value is a barrier: see `read_after_barrier`.
@@ -19,7 +21,7 @@ without a value is a barrier: see `read_after_barrier`.
 import json
 import threading
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
@@ -54,6 +56,17 @@ class Route(NamedTuple):
         return f"{self.target_topic}/{partition}/{self.topic}/{self.mirror}/{self.source_id}".encode()
 
 
+class MirroredOffset(NamedTuple):
+    """A group's offset in the source, and the one that the mirror has made of it in the target."""
+
+    source: int
+    target: int
+
+
+MirroredOffsets = dict[str, list[MirroredOffset]]
+"""By group id, the offsets in one partition that are the mirror's work, and not the group's own."""
+
+
 @dataclass
 class PartitionProgress:
     """The progress of one partition. `last` is the offset and checksum of its last copied record."""
@@ -66,6 +79,7 @@ class PartitionProgress:
     last: tuple[int, int] | None = None
     previous: tuple[int, int] | None = None
     newest: tuple[int, int] = (-1, -1)
+    groups: MirroredOffsets = field(default_factory=dict)
 
     def encode(self) -> bytes:
         """Return the value of the progress record."""
@@ -79,6 +93,8 @@ class PartitionProgress:
             "newest": self.newest,
             "runs": self.offsets.stretches,
         }
+        if self.groups:
+            value["groups"] = self.groups
         return json.dumps(value, separators=(",", ":")).encode()
 
     @classmethod
@@ -90,6 +106,10 @@ class PartitionProgress:
         previous = fields["previous"]
         epoch, timestamp_ms = map(int, fields["newest"])
         source_topic_id, target_topic_id = map(str, fields["topics"])
+        groups = {
+            group_id: [MirroredOffset(*map(int, pair)) for pair in pairs]
+            for group_id, pairs in dict(fields.get("groups", {})).items()
+        }
         return cls(
             str(fields["source"]),
             [source_topic_id, target_topic_id],
@@ -99,6 +119,7 @@ class PartitionProgress:
             None if last is None else (int(last[0]), int(last[1])),
             None if previous is None else (int(previous[0]), int(previous[1])),
             (epoch, timestamp_ms),
+            groups,
         )
 
 

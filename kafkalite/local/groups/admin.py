@@ -37,6 +37,7 @@ from kafkalite.formats.codec.group_records import (
 )
 from kafkalite.formats.codec.internal_records import OffsetCommit, OffsetCommits, check_group_id, group_prefix
 from kafkalite.formats.codec.record import InternalRecord
+from kafkalite.formats.position_groups import is_position_group
 from kafkalite.local.groups import classic_log, joined_topics
 from kafkalite.local.groups.group_log import (
     KINDS,
@@ -255,12 +256,12 @@ def delete_unused(engine: Engine, oldest_ms: int) -> int:
     Returns the number of keys that all groups had before, offsets included, as a measure of this call's work.
 
     Share groups and the groups of `INSERT INTO … EMIT CHANGES` statements are kept, because they would otherwise repeat
-    finished work.
+    finished work. So are position groups: an idle mirror commits nothing, and records must still be kept for it.
     """
     remove_dead(engine)
 
     def is_unused(snapshot: Snapshot, group_id: str) -> bool:
-        if STATEMENT_GROUP.fullmatch(group_id) or is_share_group(snapshot, group_id):
+        if STATEMENT_GROUP.fullmatch(group_id) or is_position_group(group_id) or is_share_group(snapshot, group_id):
             return False
         is_old = all(used_ms < oldest_ms for used_ms in _activity_times(snapshot, group_id))
         return is_old and not _all_members(engine, snapshot, group_id)

@@ -73,24 +73,6 @@ def test_it_follows_until_it_is_stopped(
     assert copy.topics() == ["kafkalite-mirror", "late", "later"]
 
 
-def test_groups_go_forwards_only_once_they_were_used_in_the_copy(shop: kafkalite.Store, copy: kafkalite.Store) -> None:
-    place = TopicPartition("orders", 0)
-    ends = shop.topic("orders").end_offsets()
-
-    def moved(source: int) -> int | None:
-        shop.admin.alter_offsets("billing", {place: source})
-        Mirror(shop.path, copy.path).run(until="end")
-        return offsets(copy, "billing")[0]
-
-    assert moved(5) == 5
-    assert moved(3) == 5  # a new mirror does not know who committed 5
-    copy.admin.alter_offsets("billing", {place: 9})
-    assert moved(8) == 9
-    assert moved(10) == 10
-    with copy.consumer_group("billing", ["orders"]):
-        assert moved(ends[0]) == 10
-
-
 def test_offsets_of_groups_are_translated(open_store: OpenStore, tmp_path: Path) -> None:
     """The source starts after offset 0, and the copy has records of another program in between."""
     shop = open_store(tmp_path / "shop.klite")

@@ -2,7 +2,7 @@
 
 import contextlib
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 
@@ -192,20 +192,3 @@ def test_the_command_reports_a_delayed_task(tmp_path: Path) -> None:
 
     assert result.exit_code == 0
     assert re.match(r"not copied: scheduled records.* \(1 in topic", result.stderr.splitlines()[-1])
-
-
-@pytest.mark.parametrize("alter", [Admin.alter_offsets, Admin.alter_share_group_offsets])
-def test_a_rewind_that_the_target_does_not_follow_is_reported(
-    old: Store, new: Store, alter: Callable[..., None]
-) -> None:
-    def not_copied_at(offset: int) -> list[str]:
-        alter(old.admin, "rewound", {MAILS: offset})
-        return migrate(old.path, new.path)
-
-    assert not_copied_at(3) == []
-
-    (description,) = not_copied_at(1)
-    assert "partition 0 of topic 'mails'" in description
-    assert "is at offset 3 in the target, and is not moved back to 1" in description
-
-    assert not_copied_at(3) == []
