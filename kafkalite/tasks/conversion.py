@@ -10,6 +10,7 @@ A *strict codec* refuses a value that would not be read back equal, except that 
 """
 
 import dataclasses
+import math
 import os
 from collections.abc import (
     Collection,
@@ -24,7 +25,7 @@ from collections.abc import (
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from enum import Enum
-from itertools import repeat
+from itertools import chain, repeat
 from types import GenericAlias, NoneType
 from typing import Any, Final, Never, NoReturn, Union, get_args, get_type_hints
 
@@ -46,7 +47,7 @@ from kafkalite.formats.serde.hints import (
     unwrap,
     walk,
 )
-from kafkalite.formats.serde.validation import check_value
+from kafkalite.formats.serde.validation import check_value, parts_of
 
 _PATH_PREFIX: Final = b'{"$path":'
 _READ_AS_LIST: Final = (Iterable, Collection, Sequence, MutableSequence)
@@ -268,6 +269,50 @@ def _union_codec(hints: list[Any]) -> Codec:
         raise ValueError(f"expected {expected}")
 
     return Codec(encode, decode)
+
+
+def check_numbers(codec: Codec, value: Any, data: bytes) -> None:
+    """Raise `ValueError` if a NaN or an infinity in a value has become null in `data`, its JSON."""
+    if b"null" not in data:
+        return
+    number = _first_not_finite(value)
+    if number is None:
+        return
+
+    try:
+        check_value(codec, value, data)  # A model can be configured to write such numbers as strings.
+    except ValueError:
+        raise ValueError(f"JSON cannot represent the number {number}") from None
+
+
+def _first_not_finite(value: Any) -> float | None:
+    """Return the first NaN or infinity in a value, at any depth, if there is one."""
+    if isinstance(value, float):
+        return None if math.isfinite(value) else value
+    if isinstance(value, str | int | bytes | bytearray | memoryview | None) and not isinstance(value, Enum):
+        return None
+
+    for part in _written_parts(value):
+        number = _first_not_finite(part)
+        if number is not None:
+            return number
+    return None
+
+
+def _written_parts(value: Any) -> Iterable[Any]:
+    """Return the values from which a value's JSON is made."""
+    if isinstance(value, Enum):
+        return [value.value]
+    if is_model(type(value)):
+        # This omits the excluded fields, and applies the model's serializers.
+        return [value.__pydantic_serializer__.to_python(value, round_trip=True, warnings=False)]
+    if type(value).__module__ == "numpy":
+        return [value.tolist()]
+    if isinstance(value, Mapping):
+        return chain(value.keys(), value.values())
+    if isinstance(value, Sequence | AbstractSet | ValuesView):
+        return value
+    return (parts_of(value) or {}).values()
 
 
 def json_form(value: Any) -> bytes:

@@ -29,7 +29,7 @@ from kafkalite.formats.serde.codecs import Codec, explain
 from kafkalite.formats.serde.hints import class_of, is_model, members, walk
 from kafkalite.formats.serde.validation import parts_of
 from kafkalite.runtime import interrupts
-from kafkalite.tasks.conversion import codec_of, json_form
+from kafkalite.tasks.conversion import check_numbers, codec_of, json_form
 from kafkalite.tasks.logs import rarely
 from kafkalite.tasks.state import MAX_VALUE_BYTES, limited
 
@@ -329,10 +329,15 @@ class Signature:
 
     def _typed_or_json_form(self, value: object) -> bytes:
         try:
-            return self._type_of(_RETURN).codec.encode(value)
+            codec = self._type_of(_RETURN).codec
+            data = codec.encode(value)
         except Exception:  # noqa: BLE001  (a value's own hooks may raise anything)
             interrupts.reraise()
-            return json_form(value)
+            codec = codec_of(Any, is_strict=False)
+            data = json_form(value)
+
+        check_numbers(codec, value, data)
+        return data
 
     def decode_result(self, data: Raw) -> Any:
         """Restore a return value. Raises `DeserializationError`."""

@@ -16,6 +16,7 @@ from pathlib import Path, PurePath
 from typing import Any, Literal, assert_type
 from uuid import UUID, uuid4
 
+import numpy as np
 import pydantic
 import pytest
 
@@ -40,6 +41,16 @@ class Size:
 
 class User(pydantic.BaseModel):
     age: int = pydantic.Field(ge=0)
+
+
+class Route(pydantic.BaseModel):
+    length: float | None = None
+    estimate: float = pydantic.Field(default=math.inf, exclude=True)
+
+
+class ExactRoute(pydantic.BaseModel, ser_json_inf_nan="strings"):
+    length: float
+    name: str | None = None
 
 
 @dataclass
@@ -135,6 +146,9 @@ def test_a_wrong_argument_is_refused_by_its_name(app: Tasks) -> None:
         (Any, {1: 2}),
         (Any, object()),
         (Any, [math.inf]),
+        (set[float | None], {math.inf}),
+        (Route, Route(length=math.nan)),
+        (Upload, Upload(FILE, {"size": -math.inf})),
         (date, "2013-01-01"),
         (Path, "a"),
         (str | Path, 1),
@@ -200,7 +214,7 @@ def test_any_iterable_arrives_as_a_list(app: Tasks) -> None:
 
 def test_a_result_without_a_precise_annotation_has_its_json_form(app: Tasks) -> None:
     summary = {
-        200: [DAY, FILE, {1}, math.nan, Decimal("9.90")],
+        200: [DAY, FILE, {1}, None, Decimal("9.90")],
         None: Upload(FILE, {"by": User(age=1)}),
         (1, 2): Color.RED,
     }
@@ -236,6 +250,41 @@ def test_a_wrong_return_value_is_reported_to_its_reader(app: Tasks, value: objec
     assert result.status == "SUCCESSFUL"
     with pytest.raises(DeserializationError, match=message):
         result.get(0)
+
+
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (math.inf, float | None),
+        (math.nan, float),
+        (-math.inf, Any),
+        ({"a": [(1, math.nan)]}, dict),
+        ({math.inf}, set[float | None]),
+        ({(math.inf, 1): 1}, Any),
+        (Upload(FILE, {"size": math.inf}), Upload),
+        (Route(length=math.inf), Route),
+        ([Route(length=math.nan)], Any),
+        (np.array([1.0, math.nan]), Any),
+        (np.float32("inf"), float | None),
+    ],
+)
+def test_a_number_that_json_lacks_is_not_read_as_none(app: Tasks, value: object, hint: object) -> None:
+    result = declare(app, returning(value, hint)).enqueue()
+
+    app.run_due()
+
+    assert result.status == "SUCCESSFUL"
+    with pytest.raises(DeserializationError, match=r"JSON cannot represent the number (-?inf|nan)"):
+        result.get(0)
+
+
+@pytest.mark.parametrize("value", [Route(), ExactRoute(length=math.inf)])
+def test_a_model_may_exclude_infinity_or_write_it_as_a_string(app: Tasks, value: object) -> None:
+    result = declare(app, returning(value, type(value))).enqueue()
+
+    app.run_due()
+
+    assert result.get(0) == value
 
 
 def test_a_discarded_result_is_neither_checked_nor_stored(app: Tasks) -> None:
