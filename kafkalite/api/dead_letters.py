@@ -36,6 +36,7 @@ from kafkalite.errors import (
     InvalidTopicError,
     UnknownTopicError,
 )
+from kafkalite.formats.position_groups import is_position_group
 from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, parse_headers
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.serde import JSON
@@ -118,8 +119,11 @@ def resend(
 ) -> ResendReport:
     """Resend dead letters to their source topics, each exactly once, even after a crash.
 
-    Each becomes a new record with the letter's key, value and original headers. Every group that reads the destination
-    receives it. The letters remain in their topic: the consumer group `resend-TOPIC` tracks the progress, and the topic
+    Each becomes a new record with the letter's key, value and original headers, which every group of the destination
+    receives. So without `to`, a letter is refused if its source topic has a group other than the one in which it
+    failed. Mirrors do not count, nor do the groups that `Admin.groups` does not list for this user.
+
+    The letters remain in their topic: the consumer group `resend-TOPIC` tracks the progress, and the topic
     `TOPIC.skipped` lists the letters that `where` rejected. If the group is deleted or its offsets expire
     (`offsets.retention.minutes`, seven days on Apache Kafka), the letters that remain are resent again.
 
@@ -134,15 +138,16 @@ def resend(
         store: An open store.
         topic: The name of the dead letter topic.
         where: Returns whether to resend a letter. `None` resends all of them.
-        to: An existing topic that receives all letters, instead of their source topics.
+        to: An existing topic that receives all letters, instead of their source topics. Name the source topic itself
+            to resend to all of its groups.
 
     Returns:
         How many letters were resent, skipped and lost.
 
     Raises:
         UnknownTopicError: The dead letter topic or a destination does not exist.
-        ConfigError: A selected letter has no source topic and `to` is `None`, a destination is the dead letter topic
-            itself or `TOPIC.skipped`, or that topic is used for something else.
+        ConfigError: `to` is `None`, and a selected letter has no source topic, or one that another group reads. Or a
+            destination is the dead letter topic itself or `TOPIC.skipped`, or that topic is used for something else.
         InvalidGroupIdError: The topic's name is too long for the group `resend-TOPIC`.
         RecordTooLargeError: A letter exceeds its destination's `max_message_bytes`.
         InvalidRecordError: A letter for a compacted topic has no key.
@@ -273,6 +278,39 @@ class _RemainingLetters:
         yield from self._letters.read(start=self._starts)
 
 
+class SourceGroups:
+    """Finds the groups that would process a record again if its dead letter went back to its source topic."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    @cached_property
+    def _group_ids(self) -> dict[str, set[str]]:
+        """The groups that process the records of each topic."""
+        group_ids: dict[str, set[str]] = {}
+        for group in self._store.admin.groups():
+            for topic in {progress.topic for progress in group.partitions}:
+                if not is_position_group(group.group_id) and group.group_id != f"resend-{topic}":
+                    group_ids.setdefault(topic, set()).add(group.group_id)
+        return group_ids
+
+    def check(self, letter: DeadLetter) -> None:
+        """Raise `ConfigError` if a letter's source topic has a group in which the letter did not fail."""
+        source = letter.source_topic or ""
+        other_ids = self._group_ids.get(source, set()) - {letter.group_id}
+        # Another program's letter may not name its group. That is taken to be the topic's only one.
+        if not other_ids or (letter.group_id is None and len(other_ids) == 1):
+            return
+
+        record = letter.record
+        raise ConfigError(
+            f"the dead letter in {record.topic!r}, partition {record.partition}, offset {record.offset} was not resent "
+            f"to {source!r}, because other groups, such as {min(other_ids)!r}, would process it again: "
+            f"choose a destination (to=, --to) that only the failed group reads, or choose "
+            f"{source!r} to resend it to all of its groups"
+        )
+
+
 class _Resender:
     """One call of `resend`."""
 
@@ -297,6 +335,7 @@ class _Resender:
         self._rejected: defaultdict[int, set[int]] = defaultdict(set)
         """The offsets that `where` rejected, by partition."""
 
+        self._source_groups = SourceGroups(store)
         self._destination = cache(partial(_destination, store, letters))
         if to is not None:
             # Refuse an invalid destination even if there are no letters.
@@ -436,8 +475,12 @@ class _Resender:
                 "source topic: choose a destination, or filter it out"
             )
 
+        destination = self._destination(name)
+        if self._to is None:
+            self._source_groups.check(letter)
+
         headers = [(key, value) for key, value in record.headers if not key.startswith(HEADER_PREFIX)]
-        transaction.send(without_interceptors(self._destination(name)), record.value, key=record.key, headers=headers)
+        transaction.send(without_interceptors(destination), record.value, key=record.key, headers=headers)
         return name
 
 

@@ -1,12 +1,13 @@
 """`kafkalite resend`: send dead letters back to their source topics, each once."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, partial
 from typing import Any, NamedTuple
 
 import rich_click as click
 
 import kafkalite
+from kafkalite.api.dead_letters import SourceGroups
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
@@ -78,8 +79,9 @@ class DeadLetterFilter(NamedTuple):
 def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json: bool, **conditions: Any) -> None:
     """Resend the records of a dead letter topic, once you have fixed the cause of the failure.
 
-    Each goes back to its topic as a new record, with its key and its own headers. Every group that reads that topic
-    receives it, not only the one that failed; to avoid that, pass --to with a topic that only this group reads.
+    Each goes back to its topic as a new record, with its key and its own headers. That is refused if another group
+    reads the topic too. Then pass --to with a topic that only the failed group reads, or with the source topic itself
+    to resend to all of its groups.
 
     Each record is resent once: the consumer group `resend-TOPIC` tracks the progress. Records that a filter skips are
     listed in the topic `TOPIC.skipped`, and a later run can resend them.
@@ -105,11 +107,20 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
             return True
 
         if dry_run:
-            letters = filter(is_selected, kafkalite.dead_letters(opened, name))
+            letters: Iterable[kafkalite.DeadLetter] = filter(is_selected, kafkalite.dead_letters(opened, name))
+            if target is None:
+                letters = _checked(letters, SourceGroups(opened))
             _print_letters((_row(as_text(letter), target) for letter in letters), as_json=as_json)
             return
         report = kafkalite.resend(opened, name, where=is_selected, to=target)
     _print_report(report, name, as_json=as_json)
+
+
+def _checked(letters: Iterable[kafkalite.DeadLetter], groups: SourceGroups) -> Iterator[kafkalite.DeadLetter]:
+    """Yield the letters, and refuse those that `resend` would refuse."""
+    for letter in letters:
+        groups.check(letter)
+        yield letter
 
 
 def _print_report(report: ResendReport, name: str, *, as_json: bool) -> None:

@@ -96,7 +96,8 @@ function resend(route, topic, id, letters) {
     body: [
       plan,
       note(
-        "Every group that reads these topics receives the records, not only the one that failed. Each letter is resent once.",
+        "Each letter is resent once, and every group of its destination receives it. ",
+        "If a source topic has other groups than the one that failed, you must enter a destination below.",
       ),
       field("Send to another topic", target),
     ],

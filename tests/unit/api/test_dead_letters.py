@@ -162,3 +162,48 @@ def test_resend_fits_its_transactions_into_max_commit_bytes(store: kafkalite.Sto
     store.alter(max_commit_bytes=1 << 20)
     assert kafkalite.resend(store, "big.dead", to="big").sent == {"big": 3}
     assert [record.key for record in jobs.read()] == keys
+
+
+@pytest.fixture
+def rejected(store: kafkalite.Store) -> kafkalite.Store:
+    """A store in which the group `mailing` has rejected the only order."""
+    store.topic("orders").append(b"tea")
+    with store.share_group("mailing", "orders", dead_letter=store.topic("failed")) as group:
+        group.reject(group.poll()[0])
+    return store
+
+
+@pytest.mark.parametrize("kind", ["consumer_group", "share_group"])
+def test_a_letter_is_not_resent_to_a_topic_that_another_group_reads(rejected: kafkalite.Store, kind: str) -> None:
+    with getattr(rejected, kind)("billing", "orders") as group:
+        list(group.records(until="end"))
+
+    with pytest.raises(ConfigError, match=r"'orders'.*'billing'.*to="):
+        kafkalite.resend(rejected, "failed")
+
+    assert rejected.topic("orders").end_offsets() == {0: 1}
+    assert values(rejected) == [b"tea"]
+    assert kafkalite.resend(rejected, "failed", to="orders").sent == {"orders": 1}
+
+
+@pytest.mark.parametrize(
+    ("group_id", "topic"), [("kafkalite-mirror-cloud", "orders"), ("resend-orders", "orders"), ("billing", "refunds")]
+)
+def test_groups_that_would_not_process_a_letter_do_not_count(
+    rejected: kafkalite.Store, group_id: str, topic: str
+) -> None:
+    rejected.topic(topic)
+    rejected.admin.alter_offsets(group_id, {kafkalite.TopicPartition(topic, 0): 0})
+
+    assert kafkalite.resend(rejected, "failed").sent == {"orders": 1}
+
+
+def test_a_letter_without_a_group_is_resent_only_to_a_single_one(rejected: kafkalite.Store) -> None:
+    letters = rejected.topic("foreign")
+    letters.append(b"x", headers=SOURCE)
+    assert kafkalite.resend(rejected, "foreign").sent == {"orders": 1}
+
+    letters.append(b"y", headers=SOURCE)
+    rejected.admin.alter_offsets("billing", {kafkalite.TopicPartition("orders", 0): 0})
+    with pytest.raises(ConfigError, match="other groups"):
+        kafkalite.resend(rejected, "foreign")

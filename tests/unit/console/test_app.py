@@ -276,6 +276,16 @@ def test_only_the_confirmed_dead_letters_are_resent_and_only_once(api: Api, shop
     assert [row["offset"] for row in api("dead_letters", topic="failed")["rows"]] == [1, 3]
 
 
+def test_a_letter_for_a_topic_with_another_group_needs_a_destination(api: Api, shop: kafkalite.Store) -> None:
+    failed = shop.topic("failed")
+    failed.append(b"x", headers=letter_headers(("orders", 0), 0, "billing", 1, "timeout"))
+    shop.admin.alter_offsets("audit", {kafkalite.TopicPartition("orders", 0): 0})
+    arguments = {"topic": "failed", "topic_id": failed.topic_id, "letters": [[0, 0]]}
+
+    assert "'audit'" in api.error("resend", **arguments)
+    assert api("resend", **arguments, to="orders")["sent"] == 1
+
+
 # Offsets
 
 

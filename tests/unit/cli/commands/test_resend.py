@@ -49,6 +49,20 @@ def test_each_dead_letter_is_sent_again_once(run: Run, failed: Path) -> None:
     assert last(failed) == after
 
 
+@pytest.mark.parametrize("options", [[], ["--dry-run"]])
+def test_a_topic_with_another_group_needs_a_target(run: Run, failed: Path, options: list[str]) -> None:
+    with kafkalite.connect(failed) as store:
+        store.admin.alter_offsets("shipping", {kafkalite.TopicPartition("orders", 0): 0})
+    before = last(failed)
+
+    refused = run("resend", failed, "failed", *options)
+
+    assert refused.exit_code != 0
+    assert "'shipping'" in refused.stderr
+    assert last(failed) == before
+    assert run("resend", failed, "failed", "--to", "orders", *options).exit_code == 0
+
+
 def test_a_letter_keeps_its_own_headers_and_key(run: Run, path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("orders")
