@@ -191,7 +191,7 @@ class GroupNotFoundError(UsageError, LookupError):
 class TaskNotFoundError(UsageError, LookupError):
     """There is no task with this id, or its result is gone."""
 
-    fix = "Check the id and the store. A result expires after `result_ttl`, or earlier in a full store."
+    fix = "Check the id and the store. A successful task expires after `result_ttl`, or earlier in a full store."
 
 
 class QueryError(UsageError, ValueError):

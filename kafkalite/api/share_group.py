@@ -572,7 +572,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
                 which frees memory that the handler leaks. `None` means no limit.
             on_error: With "skip", discard a record that has failed permanently. `None` means "dead_letter".
             dead_letter: The dead letter topic or its name. `None` uses the group's, or else `<group>.dead-letters`,
-                which the pool creates with a retention of 30 days.
+                which the pool creates with unlimited retention.
             until: With "end", return when the records that existed at the start are finished. Later ones, even those
                 that the handler adds, are left for the next run, with a warning. To finish them too, use
                 `kafkalite work --share --burst`, or tasks with `run(burst=True)`. With `None`, wait for new records.

@@ -27,6 +27,7 @@ Modules:
     access/           users, ACLs and quotas
     delayed           the log of scheduled records
     delay_timer       delivers them when they are due
+    old_defaults      lifts the retention that an earlier release gave to dead letters and failed tasks
 
     opening/          opens and closes a store, and decides whether to trust its index
     first_write       marks a cleanly closed store as open

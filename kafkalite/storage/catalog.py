@@ -17,6 +17,7 @@ value removes the fact. Keys and values are msgpack:
     ["user_id", name]     a number that distinguishes the user from deleted ones of the same name (`users`)
     ["acl", digest]       an access control list's entry (`acls`); ["restricted"] is set with the first entry
     ["quota", digest]     how many bytes a second a user or a client id may send and receive (`quotas`)
+    ["keeps_failures"]    true: the retention of dead letters and failed tasks is the user's choice (`old_defaults`)
     ["purge"]             a segment number: replicas erase the removed records before it (`cleaner.purge`)
     ["lost", id]          [[first offset, end offset], …]: lost to damage, and discarded by a repair (`salvage`)
 
@@ -52,6 +53,7 @@ MAX_GROWN: Final = 32
 LOG_ID_LIMIT: Final = 2**32
 NO_VERSION: Final = -1
 """A version that the catalog never has. A `TopicState` with it is read again before it is used."""
+KEEPS_FAILURES: Final = ("keeps_failures",)
 
 Fact = tuple[tuple[Any, ...], Any]
 """A record of log 0 before it is packed: its key and its value."""
@@ -188,6 +190,12 @@ def read_topic(transaction: lmdb.Transaction, name: str, catalog_version: int) -
     if row is None:
         return None
     return TopicState(name, msgpack.unpackb(row), catalog_version)
+
+
+def has_fact(transaction: lmdb.Transaction, key: Sequence[Any]) -> bool:
+    """Return whether the catalog has a fact with this key."""
+    row_key, _ = _row_of_fact(key, None)
+    return index.get(transaction, row_key) is not None
 
 
 def topic_names(transaction: lmdb.Transaction, first: str = "", limit: int | None = None) -> list[str]:

@@ -37,7 +37,11 @@ def create_topic(engine: Engine, name: str, partitions: int | None, settings: Ma
         count = partitions or 1
         first_log, next_log_fact = new_logs(snapshot, engine, name, count)
         topic_fact = catalog.topic_fact(name, [[first_log, count]], settings, is_unchosen=partitions is None)
-        return catalog.appends_of([topic_fact, next_log_fact])
+        facts = [topic_fact, next_log_fact]
+        if first_log == catalog.FIRST_USER_LOG:
+            # This is the store's first topic, so `old_defaults` has nothing to lift.
+            facts.append((catalog.KEEPS_FAILURES, True))
+        return catalog.appends_of(facts)
 
     check_name(name)
     engine.decide(decide)

@@ -16,7 +16,7 @@ from typing import Final
 from kafkalite.backend.operation import Priority
 from kafkalite.errors import ClosedError, NotEnoughReplicasError, NotLeaderError
 from kafkalite.runtime.log import Outage
-from kafkalite.storage import delayed
+from kafkalite.storage import delayed, old_defaults
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.operations import InternalWrite
 from kafkalite.system import background, clock, lifecycle
@@ -122,6 +122,8 @@ class DelayTimer:
             self._has_changed = False
             # A commit changes the shared word before its rows are in the index. Taking WRITE waits for that commit.
             engine.locks.write.holding(BUSY_SECONDS, engine.index.catch_up)
+
+        old_defaults.lift(engine)
 
         # The queues that became due last come first, so that a backlog in some topics does not hold up the others.
         now_ms = clock.now_ms()

@@ -77,8 +77,8 @@ class Tasks(metaclass=AnswersHabits):
         prefix: The start of the topics' names, and the name of the share group. Applications that share a store need
             different ones.
         queues: Queues that `Task.using` may name, in addition to "default" and those of the decorators.
-        result_ttl: How long a finished task is kept. Unfinished tasks never expire. In a full store, the oldest
-            successful ones are deleted earlier.
+        result_ttl: How long a successful task is kept. In a full store, the oldest ones are deleted earlier.
+            Unfinished tasks never expire, and failed ones only if you set `retention_ms` on the topic `PREFIX.failed`.
         max_lost_workers: A task fails once this many workers have died while they ran it, 1 to 100.
             With `concurrency`, a crash counts against all tasks of its worker, so allow more than one.
             A kill for a timeout, or after the pool was told to stop, does not count.

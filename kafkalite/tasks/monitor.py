@@ -29,8 +29,10 @@ from kafkalite.workers.framework import FrameworkRules, PoolControl, RunningJob
 TICK_SECONDS: Final = 0.25
 QUEUES_SECONDS: Final = 2.0
 MAINTENANCE_SECONDS: Final = 60.0
+ORPHANS_SECONDS: Final = 3600.0
+"""How often a pool may search for orphaned arguments, which reads all large arguments."""
 RESCHEDULE_PAUSE_SECONDS: Final = 0.05
-"""The pause between the commits that apply a new `result_ttl`, which leaves the store to the workers."""
+"""The pause between the commits that maintain stored arguments, which leaves the store to the workers."""
 STOP_SECONDS: Final = 1.0
 """How long a pool that has stopped waits for these threads."""
 
@@ -72,6 +74,7 @@ class Monitor:
             self._repeat("look for new queues", QUEUES_SECONDS, self._find_queues)
             self._repeat("maintain the topics", MAINTENANCE_SECONDS, self._maintain)
             self._repeat("apply result_ttl to stored arguments", MAINTENANCE_SECONDS, self._reschedule_arguments)
+            self._repeat("delete the arguments of removed tasks", ORPHANS_SECONDS, self._delete_orphaned_arguments)
             self._repeat("check leases", leases.OBSERVE_SECONDS, leases.LeaseObserver(self._tasks).check)
             if self._tasks.is_remote:
                 own_leases = leases.PoolLeases(self._tasks, self.control, self.ids)
@@ -115,6 +118,9 @@ class Monitor:
 
     def _reschedule_arguments(self) -> None:
         retention.reschedule_arguments(self._tasks.topics, lambda: self._stopped.wait(RESCHEDULE_PAUSE_SECONDS))
+
+    def _delete_orphaned_arguments(self) -> None:
+        retention.delete_orphaned_arguments(self._tasks.topics, lambda: self._stopped.wait(RESCHEDULE_PAUSE_SECONDS))
 
     def _check_jobs(self) -> None:
         """Stop the tasks that were canceled or taken over, and release those whose workers have died."""

@@ -64,6 +64,7 @@ def run(
         if burst:
             # No pool may be running when the arguments expire by an earlier `result_ttl`.
             tasks.reschedule_arguments(lambda: stopper.is_requested)
+            tasks.delete_orphaned_arguments(lambda: stopper.is_requested)
 
     end.log_blocked()
     return end.blocked

@@ -1,11 +1,18 @@
-"""When results are deleted: after `result_ttl`, or earlier if the store is full.
+"""When finished tasks are deleted.
+
+A successful task expires after `result_ttl`, or earlier if the store is full. A failed one stays, unless a user sets a
+retention on the topic `failed`, or deletes its records.
 
 Applications with the same prefix share their topics, and so their retention. Each one that runs tasks records its
 `result_ttl` under the names of its tasks, and the longest one applies. A request lapses once all results that it can
 apply to have expired.
 
-Large arguments are deleted by scheduled tombstones, which have to move when the retention changes. A pool does that
-while its workers run. The bookkeeping entry `ARGUMENTS_TTL` has the retention for which it was last completed.
+The large arguments of successful tasks are deleted by scheduled tombstones, which have to move when the retention
+changes. A pool does that while its workers run. The bookkeeping entry `ARGUMENTS_TTL` has the retention for which it
+was last completed.
+
+A failed task that is removed leaves its large arguments behind, as *orphans*. A pool searches for those whenever the
+log start offset of `failed` differs from the entry `FAILED_START`.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,7 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kafkalite import KafkaliteError, Record, ScheduledRecord, Transaction
+from kafkalite import KafkaliteError, OffsetConflictError, Record, ScheduledRecord, Transaction
 from kafkalite.api.framework import new_transaction
 from kafkalite.errors import NotScheduledError, StorePermissionError
 from kafkalite.runtime.noop import never
@@ -26,6 +33,7 @@ from kafkalite.tasks.topics import MAX_TTL, TaskTopics, id_of, key_of
 
 REQUESTS: Final = ("result_ttl",)
 ARGUMENTS_TTL: Final = ("arguments_ttl",)
+FAILED_START: Final = ("failed_start",)
 DELETIONS_PER_COMMIT: Final = 200
 RENEWAL_PERIOD: Final = timedelta(hours=1)
 """How often a pool repeats its request."""
@@ -58,7 +66,7 @@ def request_ttl(topics: TaskTopics, tx: Transaction, names: Iterable[str]) -> di
 
 
 def apply_ttl(topics: TaskTopics, ttls: dict[str, timedelta]) -> None:
-    """Set the retention of the results to the longest of these, and of this application's."""
+    """Set the retention of successful tasks to the longest of these, and of this application's."""
     ttl = max([topics.result_ttl, *ttls.values()])
     if ttl > topics.result_ttl:
         logger.warning(
@@ -74,16 +82,16 @@ def apply_ttl(topics: TaskTopics, ttls: dict[str, timedelta]) -> None:
     if ttl < previous_ttl:
         logger.warning("result_ttl has changed from %s to %s: older results will be deleted", previous_ttl, ttl)
 
-    for topic in topics.results.values():
-        if topic.settings["retention_ms"] != ttl // MILLISECOND:
-            topic.alter(retention_ms=ttl // MILLISECOND)
+    successful = topics.results["SUCCESSFUL"]
+    if successful.settings["retention_ms"] != ttl // MILLISECOND:
+        successful.alter(retention_ms=ttl // MILLISECOND)
 
 
 # Arguments that have a record of their own
 
 
 def expire_arguments(topics: TaskTopics, tx: Transaction, key: Any, finished_ms: int, ttl: timedelta) -> str | None:
-    """Schedule the deletion of a finished task's arguments, and return its schedule id."""
+    """Schedule the deletion of a successful task's arguments, and return its schedule id."""
     due = EPOCH + finished_ms * MILLISECOND + ttl
     headers = {"finished_ms": b"%d" % finished_ms}  # As its timestamp, this would cause a compaction at once.
     return tx.send(topics.arguments, None, key=key, partition=0, headers=headers, deliver_at=due).schedule_id
@@ -138,10 +146,42 @@ def _move_deletions(topics: TaskTopics, deletions: list[ScheduledRecord[bytes, A
                 tx.cancel(topics.arguments, deletion.schedule_id)
                 expire_arguments(topics, tx, deletion.key, _finished_ms(deletion), ttl)
     except NotScheduledError, OverflowError:
-        # One of them is invalid or gone. It must not be scheduled again, because its task may have been retried.
+        # One of them is invalid or gone, and must not be scheduled again.
         if len(deletions) > 1:
             for deletion in deletions:
                 _move_deletions(topics, [deletion], ttl)
+
+
+def delete_orphaned_arguments(topics: TaskTopics, should_stop: Callable[[], bool] = never) -> None:
+    """Delete the arguments whose tasks are gone, if failed tasks were removed since the last complete call."""
+    failed_start = topics.results["FAILED"].beginning_offsets()[0]
+    if failed_start == (topics.entry(FAILED_START, int) or 0):
+        return
+
+    keys = (record.key or b"" for record in topics.arguments.items())
+    while page := list(islice(keys, DELETIONS_PER_COMMIT)):
+        candidates = [key for key in page if not _has_task(topics, key)]
+        if candidates:
+            _delete_orphans(topics, candidates)
+        if should_stop():
+            return
+
+    with _reserve_transaction(topics) as tx:
+        topics.set_entry(tx, FAILED_START, failed_start)
+
+
+def _has_task(topics: TaskTopics, key: bytes, tx: Transaction | None = None) -> bool:
+    return any(topics.get(topic, key, tx) is not None for topic in (topics.states, *topics.results.values()))
+
+
+def _delete_orphans(topics: TaskTopics, keys: list[bytes]) -> None:
+    """Delete the arguments of those keys that have no task. The transaction notices a task that is being retried."""
+    while True:
+        with suppress(OffsetConflictError), _reserve_transaction(topics) as tx:
+            for key in keys:
+                if not _has_task(topics, key, tx):
+                    tx.send(topics.arguments, None, key=key, partition=0)
+            return
 
 
 # A full store

@@ -31,7 +31,7 @@ from msgspec.structs import replace
 import kafkalite
 from kafkalite import Delivery, KafkaliteError, OffsetConflictError, RecordMetadata, Store, Transaction
 from kafkalite.api.framework import Write, append_atomically, join, new_transaction, refuse_inside_transaction
-from kafkalite.errors import ConfigError, NotScheduledError, StoreFullError
+from kafkalite.errors import ConfigError, StoreFullError
 from kafkalite.runtime.noop import always, never
 from kafkalite.system.clock import Deadline, now_ms
 from kafkalite.system.loop.threads import Threads
@@ -117,9 +117,14 @@ class TaskStore:
             topics.states.alter(min_compaction_lag_ms=lag_ms)
 
     def reschedule_arguments(self, should_stop: Callable[[], bool] = never) -> None:
-        """Apply the retention to the arguments of finished tasks. In a full store, that is left to a later call."""
+        """Apply the retention to the arguments of successful tasks. In a full store, that is left to a later call."""
         with suppress(StoreFullError):
             retention.reschedule_arguments(self.topics, should_stop)
+
+    def delete_orphaned_arguments(self, should_stop: Callable[[], bool] = never) -> None:
+        """Delete the arguments of failed tasks that were removed. In a full store, that is left to a later call."""
+        with suppress(StoreFullError):
+            retention.delete_orphaned_arguments(self.topics, should_stop)
 
     # Reading
 
@@ -146,7 +151,7 @@ class TaskStore:
             record = self.topics.get(topic, key_of(task_id))
             if record is not None:
                 state = decode(task_id, record.value, (status,))
-                has_expired = state.time <= now() - self.topics.result_ttl
+                has_expired = status == "SUCCESSFUL" and state.time <= now() - self.topics.result_ttl
                 return None if has_expired else state
         return None
 
@@ -365,14 +370,14 @@ class TaskStore:
         return delivery
 
     def _write_result(self, tx: Transaction, state: TaskState) -> None:
-        """Send a final state to the topic of its status, and schedule the deletion of separately stored arguments."""
+        """Send a final state to the topic of its status. A success schedules the deletion of large arguments."""
         key = key_of(state.id)
         # A task with `run_after` that has never started may still have its queue record in the schedule.
         if state.schedule_id is not None and state.started_at is None:
             tx.cancel(self.topics.queue_of(state), state.schedule_id, missing_ok=True)
 
         deletion_id = None
-        if state.arguments == NULL:
+        if state.status == "SUCCESSFUL" and state.arguments == NULL:
             # The task may belong to another application, which keeps its results for longer.
             ttl = max(self.topics.result_ttl, self.topics.retention())
             deletion_id = retention.expire_arguments(self.topics, tx, key, now_ms(), ttl)
@@ -399,19 +404,9 @@ class TaskStore:
     def retry(self, task_id: str) -> str | None:
         """Make a FAILED task READY. Return its id, that of the unique task that stands in for it, or else None."""
         refuse_inside_transaction(self.store, "retrying a task")
-        with suppress(NotScheduledError):
-            return self.atomically(partial(self._retry, task_id, is_rescheduled=False))
-        # The deletion of its arguments has been rescheduled for another `result_ttl`, or has just happened.
-        with suppress(NotScheduledError):
-            return self.atomically(partial(self._retry, task_id, is_rescheduled=True))
-        return None
+        return self.atomically(partial(self._retry, task_id))
 
-    def _retry(self, task_id: str, tx: Transaction, *, is_rescheduled: bool) -> str | None:
-        """Do the work of `retry` in a transaction. Raises `NotScheduledError` if the deletion of the arguments is gone.
-
-        With `is_rescheduled`, that deletion is searched in the schedule, because the id in the task's state is
-        outdated.
-        """
+    def _retry(self, task_id: str, tx: Transaction) -> str | None:
         key = key_of(task_id)
         failed_topic = self.topics.results["FAILED"]
         if tx.get(failed_topic, key, partition=0) is None:
@@ -435,12 +430,9 @@ class TaskStore:
         if holder is not None:
             return holder.id
 
-        deletion_id = previous.schedule_id
-        if is_rescheduled:
-            deletions = self.topics.arguments.scheduled()
-            deletion_id = next((deletion.schedule_id for deletion in deletions if deletion.key == key), deletion_id)
-        if deletion_id is not None:
-            tx.cancel(self.topics.arguments, deletion_id)
+        # A worker of release 0.1.0, which may still be connected to the server, schedules the arguments' deletion.
+        if previous.schedule_id is not None:
+            tx.cancel(self.topics.arguments, previous.schedule_id, missing_ok=True)
 
         tx.send(failed_topic, None, key=key, partition=0)
         self._enqueue(tx, state)

@@ -2,8 +2,9 @@
 
     PREFIX.queue.NAME.high, .normal, .low    a record for each task to run; `delete_finished` removes it
     PREFIX.unfinished                        the state of each READY or RUNNING task; compacted, so it never expires
-    PREFIX.successful, PREFIX.failed         the final states, until retention removes them
-    PREFIX.arguments                         those too large to copy with a state, until a scheduled tombstone
+    PREFIX.successful                        the final states of successful tasks, for `result_ttl`
+    PREFIX.failed                            those of failed tasks, forever unless a user sets a retention
+    PREFIX.arguments                         those too large to copy with a state, as long as their task exists
     PREFIX.keys                              the bookkeeping entries
     PREFIX.running                           the ids of the tasks that may be `running`
 
@@ -23,7 +24,7 @@ import msgspec
 from kafkalite import Record, Store, Topic, Transaction
 from kafkalite.api.topic import with_unchecked_reads, without_interceptors
 from kafkalite.errors import OffsetOutOfRangeError, TopicSettingsError, UnsupportedError
-from kafkalite.tasks.state import MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
+from kafkalite.tasks.state import EPOCH, MILLISECOND, NULL, UNFINISHED, Status, TaskState, decode, encode, now
 
 T = TypeVar("T")
 
@@ -63,7 +64,7 @@ class TaskTopics:
         indexed: dict[str, Any] = {"key_index": True, "max_message_bytes": MAX_STATE_BYTES}
         self.results: dict[Status, Topic[bytes, Any]] = {
             "SUCCESSFUL": self._open("successful", **indexed, retention_ms=retention_ms),
-            "FAILED": self._open("failed", **indexed, retention_ms=retention_ms),
+            "FAILED": self._open("failed", **indexed, retention_ms=-1),
         }
         self.result_ttl = result_ttl or self.retention()
 
@@ -92,8 +93,8 @@ class TaskTopics:
     # Settings
 
     def retention(self) -> timedelta:
-        """Return how long the topics keep results. That exceeds `result_ttl` if another application needs it to."""
-        retention_ms: int = self.results["FAILED"].settings["retention_ms"]
+        """Return how long successful tasks are kept. That exceeds `result_ttl` if another application needs it to."""
+        retention_ms: int = self.results["SUCCESSFUL"].settings["retention_ms"]
         if 0 <= retention_ms < MAX_TTL // MILLISECOND:
             return retention_ms * MILLISECOND
         return MAX_TTL
@@ -163,11 +164,13 @@ class TaskTopics:
 
     def result_offsets(self, status: Status, since: datetime | None = None) -> range:
         """Return the offsets of the results that have not expired."""
-        oldest = now() - self.result_ttl
-        if since is not None:
-            oldest = max(oldest, since)
         topic = self.results[status]
-        return range(topic.offsets_for_time(oldest - MILLISECOND)[0], topic.end_offsets()[0])
+        if status == "SUCCESSFUL":
+            oldest = now() - self.result_ttl
+            since = oldest if since is None else max(oldest, since)
+
+        starts = topic.beginning_offsets() if since is None else topic.offsets_for_time(max(EPOCH, since - MILLISECOND))
+        return range(starts[0], topic.end_offsets()[0])
 
     def finished(
         self, status: Status, since: datetime | None = None, max_records: int | None = None

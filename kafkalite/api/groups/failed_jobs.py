@@ -1,7 +1,7 @@
 """Where a job queue keeps the records that have failed permanently.
 
-If no dead letter topic is named, a pool or a loop uses `<group>.dead-letters`, and creates that if necessary. An
-existing topic keeps its settings.
+If no dead letter topic is named, a pool or a loop uses `<group>.dead-letters`, and creates that if necessary, with
+unlimited retention. An existing topic keeps its settings.
 
 If that topic is unusable, a pool refuses to start, unless it has `on_error="skip"`. A loop has no such option, and must
 still be able to drain a full store, or to run with only the right to read. So it warns, and continues without a topic.
@@ -24,7 +24,6 @@ from kafkalite.errors import (
 from kafkalite.runtime.log import log
 
 SUFFIX: Final = ".dead-letters"
-RETENTION_MS: Final = 30 * 24 * 60 * 60 * 1000
 _UNUSABLE: Final = (ConfigError, InvalidTopicError, StoreFullError, StorePermissionError)
 
 
@@ -89,7 +88,7 @@ def _open_default_topic(backend: Backend, config: ShareConfig, name: str) -> Top
     except UnknownTopicError:
         max_message_bytes = max(source.settings["max_message_bytes"] for source in sources)
         # If another pool has just created the topic, this returns it.
-        topic = backend.topics.create(name, 1, {"retention_ms": RETENTION_MS, "max_message_bytes": max_message_bytes})
+        topic = backend.topics.create(name, 1, {"retention_ms": -1, "max_message_bytes": max_message_bytes})
 
     # The size limits are not compared: a dead letter is exempt from its topic's, and raising that of a source must not
     # keep the pool from starting.

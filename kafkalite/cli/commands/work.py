@@ -201,7 +201,7 @@ def _parse_backoff(_: click.Context, __: click.Parameter, text: str | None) -> k
     metavar="TOPIC",
     shell_complete=complete_topic,
     help="The topic that receives the records that failed; this sets --on-error to dead_letter. With --share, the "
-    "default is GROUP.dead-letters, which is created with a retention of 30 days.",
+    "default is GROUP.dead-letters, which is created with unlimited retention.",
 )
 @click.option(
     "--burst",

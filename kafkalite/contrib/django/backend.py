@@ -31,7 +31,7 @@ class KafkaliteBackend(compat.tasks.backends.base.BaseTaskBackend):  # type: ign
     - `CRON`: periodic tasks, as in `{"nightly": {"TASK": "shop.tasks.clean_up", "SCHEDULE": "0 3 * * *"}}`. An entry
       may also have `ARGS`, `KWARGS` and `TIME_ZONE`. The default time zone is the site's.
     - `ENQUEUE_ON_COMMIT`: whether a task that is enqueued inside `atomic()` waits for the commit. The default is True.
-    - `RESULT_TTL`: a `timedelta`, for how long results are kept. The default is seven days.
+    - `RESULT_TTL`: a `timedelta`, for how long successful tasks are kept. The default is seven days.
     - `MAX_ATTEMPTS`: how often a task may start if it raises `RetryAfter`, 1 to 100. The default is 5.
     - `MAX_LOST_WORKERS`: a task fails once this many workers have died while they ran it, 1 to 100. The default is 5.
     - `MAX_BLOCKED_TIME`: a `timedelta`, after which a task that workers cannot import fails. The default is seven days.

@@ -66,7 +66,7 @@ from kafkalite.reports import CompactReport
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import ERROR, WARNING, Outage, rarely
 from kafkalite.runtime.noop import do_nothing
-from kafkalite.storage import delayed, free_space, internal_logs
+from kafkalite.storage import delayed, free_space, internal_logs, old_defaults
 from kafkalite.storage.allocator import Effort
 from kafkalite.storage.catalog import CATALOG_LOG, NO_VERSION
 from kafkalite.storage.cleaner import changed_logs, compaction, merging, published, purge, splitting
@@ -714,6 +714,8 @@ class Cleaner:
 
     def _expire_records(self, engine: Engine, groups: Groups | None, problems: list[str], *, force: bool) -> int:
         """Apply `delete_finished` and retention to the logs that are due; return how many records were removed."""
+        old_defaults.lift(engine)
+
         finished_count = 0
         expired_count = 0
         for topic, due_logs in _due_logs(engine):

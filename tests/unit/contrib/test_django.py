@@ -266,6 +266,17 @@ def test_a_result_is_readable_after_its_queue_left_the_settings(local: Any, stor
         assert backend.get_result(result.id) == result
 
 
+def test_a_failed_task_outlasts_the_result_ttl(store: kafkalite.Store, manual_clock: ManualClock) -> None:
+    with configured(tasks_setting(store.path, RESULT_TTL=HOUR)) as backend:
+        result = site.note.enqueue()
+        backend.cancel(result.id)
+
+        manual_clock.suspend(400 * 86_400)
+        store.compact()
+
+        assert backend.get_result(result.id).status == "FAILED"
+
+
 def test_results_expire_and_unfinished_tasks_do_not(store: kafkalite.Store, manual_clock: ManualClock) -> None:
     with configured(tasks_setting(store.path, RESULT_TTL=HOUR)) as backend:
         done = finished(backend, site.note.enqueue())

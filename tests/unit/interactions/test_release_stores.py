@@ -108,6 +108,8 @@ def test_a_store_has_what_its_release_read(
     for file in list(tmp_path.rglob(deleted)):
         file.unlink()
     expected = json.loads((RELEASES / f"{version}-{layout}.json").read_bytes())
+    if version == "0.1.0":
+        del expected["tasks.failed: settings"]["retention.ms"]  # Opening the store lifts this old default.
 
     store = open_store(path, create=False)
     actual = contents(store)

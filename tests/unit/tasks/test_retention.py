@@ -1,4 +1,4 @@
-"""Results expire after `result_ttl`, and make room earlier in a full store."""
+"""Successful tasks expire after `result_ttl`, and make room earlier in a full store. Failed ones stay."""
 
 import os
 from collections.abc import Iterator
@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 from datetime import timedelta
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -33,54 +34,110 @@ def apply_ttl(app: Tasks, name: str, days: int) -> TaskStore:
     return tasks
 
 
-def test_only_finished_tasks_expire_and_their_arguments_with_them(app: Tasks, manual_clock: ManualClock) -> None:
+def ids_with_arguments(app: Tasks) -> set[str]:
+    return set(map(id_of, app.task_store.topics.arguments.items()))
+
+
+def test_only_successful_tasks_expire_and_their_arguments_with_them(app: Tasks, manual_clock: ManualClock) -> None:
     tasks = app.task_store
     task = declare(app, lambda text: text.count("x"))
-    done, failed, retried, waiting = (task.enqueue(LARGE_TEXT) for _ in range(4))
+    done, failed, waiting = (task.enqueue(LARGE_TEXT) for _ in range(3))
     assert deliver(app, done) is None
     assert failed.cancel()
-    assert retried.cancel()
+    apply_ttl(app, "job", days=7)
 
     manual_clock.suspend(6 * DAY)
-    assert tasks.retry(retried.id) == retried.id
     assert done.get() == 1000
     assert tasks.retry(done.id) is None
 
     pass_days(manual_clock, 2)
-    for result in (done, failed):
-        with pytest.raises(TaskNotFoundError):
-            result.get()
-    assert tasks.retry(failed.id) is None
-    assert tasks.counts() == {"READY": 2, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 0}
+    with pytest.raises(TaskNotFoundError):
+        done.get()
 
+    pass_days(manual_clock, 400)
     app.store.compact()
-    assert {id_of(record) for record in tasks.topics.arguments.read() if record.value} == {retried.id, waiting.id}
+    assert tasks.counts() == {"READY": 1, "RUNNING": 0, "SUCCESSFUL": 0, "FAILED": 1}
+    assert [state.id for state in tasks.find("FAILED")] == [failed.id]
+    assert ids_with_arguments(app) == {failed.id, waiting.id}
+
+    assert tasks.retry(failed.id) == failed.id
     assert app.run_due() == 2
-    assert retried.get() == waiting.get() == 1000
+    assert failed.get() == waiting.get() == 1000
 
 
-@pytest.mark.parametrize(("ttl_days", "waited_days", "kept_count"), [(1, 4, 1), (30, 8, 3)])
+def test_failed_tasks_expire_with_their_arguments_if_the_user_asks(app: Tasks, manual_clock: ManualClock) -> None:
+    task = declare(app, lambda _text: 1)
+    old, retried, recent, done = (task.enqueue(LARGE_TEXT) for _ in range(4))
+    old.cancel()
+    retried.cancel()
+    retried.retry()
+    app.store.topic("tasks.failed").alter(retention_ms=30 * DAY * 1000)
+    apply_ttl(app, "job", days=7)
+
+    pass_days(manual_clock, 31)
+    recent.cancel()
+    deliver(app, done)
+    app.store.compact()
+    app.task_store.delete_orphaned_arguments()
+
+    assert [state.id for state in app.find("FAILED")] == [recent.id]
+    assert ids_with_arguments(app) == {retried.id, recent.id, done.id}
+
+
+def test_orphans_are_searched_only_after_a_removal(app: Tasks) -> None:
+    declare(app, lambda _text: 1).enqueue(LARGE_TEXT).cancel()
+    topics = app.task_store.topics
+    topics.results["FAILED"].delete_records(before={0: 1})
+    app.task_store.delete_orphaned_arguments()
+    assert ids_with_arguments(app) == set()
+
+    with patch.object(type(topics.arguments), "items") as items:
+        app.task_store.delete_orphaned_arguments()
+
+    items.assert_not_called()
+
+
+def test_a_task_that_is_retried_during_the_search_for_orphans_keeps_its_arguments(app: Tasks) -> None:
+    task = declare(app, lambda _text: 1)
+    removed, retried = (task.enqueue(LARGE_TEXT) for _ in range(2))
+    removed.cancel()
+    retried.cancel()
+    topics = app.task_store.topics
+    topics.results["FAILED"].delete_records(before={0: 1})
+    get = topics.get
+
+    def retry_between_lookups(topic: Any, key: bytes, tx: Any = None) -> Any:
+        record = get(topic, key, tx)
+        if topic is topics.states and key == retried.id.encode() and tx is not None and record is None:
+            with app.store.autocommit():
+                retried.retry()
+        return record
+
+    with patch.object(topics, "get", retry_between_lookups):
+        retention._delete_orphans(topics, [removed.id.encode(), retried.id.encode()])
+
+    assert retried.status == "READY"
+    assert ids_with_arguments(app) == {retried.id}
+
+
+@pytest.mark.parametrize(("ttl_days", "waited_days", "kept_count"), [(1, 4, 0), (30, 8, 2)])
 def test_arguments_expire_by_the_current_ttl(
     app: Tasks, manual_clock: ManualClock, ttl_days: int, waited_days: int, kept_count: int
 ) -> None:
     task = declare(app, lambda text: text.count("x"))
-    retried, *others = (task.enqueue(LARGE_TEXT) for _ in range(3))
-    for result in (retried, *others):
-        assert result.cancel()
+    for _ in range(2):
+        task.enqueue(LARGE_TEXT)
+    app.run_due()
 
-    tasks = apply_ttl(app, "job", ttl_days)
-    arguments = tasks.topics.arguments
-    assert tasks.retry(retried.id) == retried.id
+    arguments = apply_ttl(app, "job", ttl_days).topics.arguments
     # An older timestamp would make each tombstone overdue for compaction.
     assert [deletion.timestamp_ms - deletion.deliver_at_ms for deletion in arguments.scheduled()] == [0, 0]
 
     pass_days(manual_clock, waited_days)
-    assert len(list(arguments.items())) == kept_count
+    assert len(ids_with_arguments(app)) == kept_count
 
     pass_days(manual_clock, 30)
-    assert len(list(arguments.items())) == 1
-    assert app.run_due() == 1
-    assert retried.get() == 1000
+    assert ids_with_arguments(app) == set()
 
 
 def argument_ttl_days(app: Tasks) -> list[float]:
@@ -112,14 +169,14 @@ def test_a_new_ttl_applies_at_once_and_the_arguments_follow_in_resumable_steps(
     assert argument_ttl_days(app) == [final_days] * 3
 
 
-def test_a_task_that_is_retried_during_a_change_of_the_ttl_keeps_its_arguments(app: Tasks) -> None:
+def test_a_deletion_that_is_gone_during_a_change_of_the_ttl_is_not_scheduled_again(app: Tasks) -> None:
     task = declare(app, lambda _text: 1)
-    retried, other = (task.enqueue(LARGE_TEXT) for _ in range(2))
-    retried.cancel()
-    other.cancel()
+    for _ in range(2):
+        task.enqueue(LARGE_TEXT)
+    app.run_due()
     arguments = app.task_store.topics.arguments
     deletions = list(arguments.scheduled())
-    retried.retry()
+    arguments.cancel(deletions[0].schedule_id)
 
     with patch.object(type(arguments), "scheduled", return_value=iter(deletions)):
         apply_ttl(app, "job", days=3)

@@ -149,7 +149,7 @@ class Workload:
         self.clock.advance(self.random.choice([0, 10]))
 
         oldest = now() - self.app.task_store.topics.result_ttl
-        self.tasks = [task for task in self.tasks if task.status in ("READY", "RUNNING") or task.changed_at > oldest]
+        self.tasks = [task for task in self.tasks if task.status != "SUCCESSFUL" or task.changed_at > oldest]
         for task in self.tasks:
             task.is_delayed = False
 

@@ -27,7 +27,7 @@ def test_the_default_topic_keeps_the_largest_jobs_for_30_days(store: kafkalite.S
     topic = chosen_topic(store.share_group("g", sources), on_error)
 
     assert topic.name == "g.dead-letters"
-    assert topic.settings["retention_ms"] == 2_592_000_000
+    assert topic.settings["retention_ms"] == -1
     assert topic.settings["max_message_bytes"] == 3_000_000
 
 

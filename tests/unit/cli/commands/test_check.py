@@ -14,7 +14,7 @@ def test_a_healthy_store_exits_with_status_0(run: Run, orders: Path) -> None:
     assert result.stderr == ""
     shown = dict(line.split(None, 1) for line in result.stdout.splitlines())
     assert shown["result"] == "ok"
-    assert shown["records"] == "7"
+    assert shown["records"] == "8"
     assert shown["topics"] == "1"
 
 
@@ -32,7 +32,7 @@ def test_json_has_the_full_report(run: Run, orders: Path) -> None:
     assert report.pop("bytes") > 100
     assert report.pop("index_rows") > 5
     assert report == {
-        "store": str(orders), "ok": True, "cannot_open": None, "segments": 1, "batches": 3, "records": 7,
+        "store": str(orders), "ok": True, "cannot_open": None, "segments": 1, "batches": 3, "records": 8,
         "topics": 1, "logs": 3, "problems": [], "lost": [], "notes": [],
     }  # fmt: skip
 

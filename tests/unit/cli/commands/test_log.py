@@ -25,7 +25,7 @@ def test_dump_names_logs_offsets_and_codecs(run: Run, orders: Path) -> None:
         producer.send_many("orders", [b"z" * 1000] * 3, partition=1)
     rows = [line.split() for line in run("log", "dump", orders).stdout.splitlines()]
     assert rows[0] == ["POSITION", "KIND", "LOG", "OFFSETS", "COUNT", "SIZE", "TIMESTAMP", "CODEC", "CHAIN"]
-    assert rows[1][:4] == ["1:96", "batch", "__cluster_metadata", "0-1"]  # the topic
+    assert rows[1][:4] == ["1:96", "batch", "__cluster_metadata", "0-2"]  # the topic
     assert [row[2:5] for row in rows[2:]] == [
         ["orders-0", "0-2", "3"], ["orders-1", "0-1", "2"], ["orders-1", "2-4", "3"],
     ]  # fmt: skip

@@ -43,11 +43,11 @@ def test_report_counts_what_was_checked(store: kafkalite.Store) -> None:
     assert report.ok
     assert report.segments == 1
     assert report.frames == 5
-    assert report.records == 6
+    assert report.records == 7
     assert report.rows > 7
     assert report.topics == 1
     assert report.logs == 2
-    assert str(report).startswith("ok: 1 segment, 5 batches, 6 records")
+    assert str(report).startswith("ok: 1 segment, 5 batches, 7 records")
 
 
 def change(store: kafkalite.Store, key: bytes, value: bytes | None) -> None:
@@ -133,7 +133,7 @@ def test_unflushed_data_is_checked(store: kafkalite.Store) -> None:
     engine_of(store).committer.submit([Operation([Append(LOG, batch(b"unflushed"))])], 60)
     report = store.check()
     assert report.ok
-    assert report.records == 7
+    assert report.records == 8
 
 
 # Beside others
