@@ -9,7 +9,6 @@ A class in a union that declares no discriminator gets the field `type`, with it
 This module is imported when a typed serde is first used. It imports Pydantic only for a type that comes from Pydantic.
 """
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from enum import Enum
@@ -42,7 +41,8 @@ from kafkalite.formats.serde.hints import (
 from kafkalite.runtime.scalars import plain
 
 TYPE_FIELD: Final = "type"
-_NAME: Final = re.compile(r"(?![A-Z_]{2,}$)\w+(\[.*\])?")
+TAG_START: Final = b'{"type":"'
+"""How a union starts the record of a class that has no discriminator of its own."""
 MIN_PYDANTIC: Final = (2, 11)
 """The first release that can read a field by its name and by its alias, whatever the model's configuration."""
 
@@ -66,7 +66,7 @@ def make_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
 def _new_codec(tp: Any, is_json: bool, is_sorted: bool) -> Codec:
     """Create a codec. `is_sorted` gives equal values equal bytes. Without `is_json`, `Any` is MessagePack."""
     union = tagged_union(tp)
-    _check_stored_names(tp, union)
+    _check_stored_names(tp)
     if union is not None:
         _refuse(filter(is_constraint, _union_metadata(tp)), "move it from the union to its classes")
         return _union_codec(union, is_sorted)
@@ -334,11 +334,6 @@ def stored_name(tp: Any) -> str:
     return _chosen_name(tp) or str(class_of(tp).__name__)
 
 
-def is_class_name(tag: str) -> bool:
-    """Return whether a tag is reserved for classes: it is a capitalized name, but not a constant such as "BUY"."""
-    return tag.lstrip("_")[:1].isupper() and _NAME.fullmatch(tag) is not None
-
-
 def _chosen_name(tp: Any) -> str | None:
     """Return the `__stored_name__` of a class. A subclass is another kind of event, so it does not inherit it."""
     name = vars(generic_of(class_of(tp))).get("__stored_name__")
@@ -347,23 +342,12 @@ def _chosen_name(tp: Any) -> str | None:
     raise TypeError(f"{type_name(tp)}.__stored_name__ is {name!r}: assign a name to it, without an annotation")
 
 
-def _check_stored_names(tp: Any, union: TaggedUnion | None) -> None:
+def _check_stored_names(tp: Any) -> None:
     """Raise `TypeError` for a `__stored_name__` that is invalid, or that a union would ignore."""
     classes = list(filter(is_typed_class, members(tp)))
-    tagged_by_name = []
-    if union is not None:
-        tagged_by_name = [member.tp for member in union.members if not member.is_declared]
-
     for cls in classes:
-        name = _chosen_name(cls)
-        if name is None:
+        if _chosen_name(cls) is None:
             continue
-        if cls in tagged_by_name and not is_class_name(name):
-            raise TypeError(
-                f"{type_name(cls)}.__stored_name__ is {name!r}, which a reader of a single class would not recognize "
-                "as another class: use a capitalized name such as 'OrderPaid', or if no such reader remains, replace "
-                f"it with the field `type: Literal[{name!r}]`"
-            )
         # With a discriminator in another field, the name still identifies the records from before that was added.
         if len(classes) > 1 and declared_types(cls):
             raise TypeError(
@@ -380,7 +364,7 @@ def declared_types(tp: Any) -> tuple[Any, ...]:
 
 def unknown_class_fix(tag: Any) -> str:
     """Return the advice for a record whose tag is the name of no class."""
-    if isinstance(tag, str) and is_class_name(tag):
+    if isinstance(tag, str) and tag:
         declaration = f"__stored_name__ = {tag!r:.100}"
     else:
         declaration = f"the field `type: Literal[{tag!r:.100}]`"
@@ -458,21 +442,37 @@ def _union_codec(union: TaggedUnion, is_sorted: bool) -> Codec:
     """Write `{"type":"Paid",` before the fields of a class that has no discriminator, and remove it for reading."""
     by_tag: dict[Any, _Variant] = {}
     by_class: dict[type, _Variant] = {}
+    adds_tags = not all(member.is_declared for member in union.members)
     for member in union.members:
+        codec = make_codec(member.tp, True, is_sorted)
+        if member.is_declared and adds_tags and not is_sorted:
+            # A reader of one of the other classes sees only a tag at the start. Keys must keep their bytes.
+            codec = codec._replace(encode=partial(_encode_tag_first, codec.encode))
         prefix = b"" if member.is_declared else _tag_prefix(union.field, member.tags[0])
-        variant = make_codec(member.tp, True, is_sorted), prefix
+        variant = codec, prefix
         by_class[class_of(member.tp)] = variant
         by_tag |= dict.fromkeys(member.tags, variant)
 
     def variant_of_tag(tag: Any) -> _Variant:
         if tag not in by_tag:
             problem = f"Invalid value {tag!r}, expected one of {list(by_tag)} - at `$.{union.field}`"
-            if all(member.is_declared for member in union.members):
+            if not adds_tags:
                 raise ValueError(problem)
             raise ValueError(f"{problem}. {unknown_type_fix(tag)}")
         return by_tag[tag]
 
     return Codec(_union_encoder(union.field, by_class, variant_of_tag), _union_decoder(union.field, variant_of_tag))
+
+
+def _encode_tag_first(encode: Callable[[Any], bytes], value: Any) -> bytes:
+    """Encode a value whose class declares the field `type`, and move that field to the start."""
+    data = encode(value)
+    if data.startswith(TAG_START) or not data.startswith(b"{"):
+        return data
+    fields = split_fields(data)
+    if TYPE_FIELD not in fields:  # The Struct omits defaults, so the union adds the tag.
+        return data
+    return msgspec.json.encode({TYPE_FIELD: fields[TYPE_FIELD], **fields})
 
 
 def _union_encoder(

@@ -7,8 +7,8 @@ Such a topic has both kinds of records, and during a deploy it has both kinds of
 read the first kind, and `TaggedReader` lets a single class read the second. They inspect the classes only when they
 meet such a record.
 
-A tag has the same bytes as an ordinary first field named `type`. So a reader refuses an unknown `type` that has the
-form of a class name, and ignores any other, as in {"type":"click"}.
+A tag has the same bytes as an ordinary first field named `type`, and a class can have any name. So a reader refuses
+every unknown `type` at the start of a record, unless the user has named its class in `untagged`.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,13 +19,12 @@ import msgspec
 
 from kafkalite.formats.serde import codecs
 from kafkalite.formats.serde.base import type_name
+from kafkalite.formats.serde.codecs import TAG_START
 from kafkalite.formats.serde.hints import class_of, is_typed_class, members
 from kafkalite.runtime import interrupts
 
-TAG_START: Final = b'{"type":"'
-"""How a union starts the record of a class that has no discriminator of its own."""
 _TAG_END: Final = TAG_START + b"\xff"
-"""Sorts after every such record, because UTF-8 never has this byte."""
+"""Sorts after every record that starts with a tag, because UTF-8 never has this byte."""
 
 
 class _Candidate(NamedTuple):
@@ -105,7 +104,7 @@ class UntaggedReader:
             if named is not None:
                 return self._decode_named(named, data, fields)
             is_declared = any(tag in candidate.declared_types for candidate in self._candidates)
-            if data.startswith(TAG_START) and codecs.is_class_name(tag) and not is_declared:
+            if data.startswith(TAG_START) and not is_declared:
                 raise ValueError(f"{_ambiguous_type(tag)}. {codecs.unknown_type_fix(tag)}")
         if first is not None:
             return self._decode_as(first, data, fields)
@@ -205,7 +204,7 @@ class TaggedReader:
         tag = msgspec.json.decode(fields.pop(codecs.TYPE_FIELD), type=str)
         if tag == codecs.stored_name(self._tp):
             return msgspec.json.encode(fields)
-        if self._reads_all or not codecs.is_class_name(tag):
+        if self._reads_all:
             return data
         name = type_name(self._tp)
         raise ValueError(

@@ -13,7 +13,7 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError, DeserializationError
 from kafkalite.formats.serde import resolve
-from kafkalite.formats.serde.codecs import unknown_class_fix
+from kafkalite.formats.serde.codecs import make_codec
 
 Define = Callable[..., Any]
 
@@ -149,8 +149,8 @@ def test_a_single_class_reads_an_ordinary_field_named_type() -> None:
     visit = dataclass("Visit", page=int)
     event = dataclass("Event", type=str)
 
-    assert read(visit, b'{"type":"click","page":1}') == [visit(1)]
-    assert read(visit, b'{"type":"PAGE_VIEW","page":1}') == [visit(1)]
+    assert read(kafkalite.json(visit, untagged=visit), b'{"type":"click","page":1}') == [visit(1)]
+    assert read(visit, b'{"page":1,"type":"click"}') == [visit(1)]
     assert read(event, b'{"type":"Closed","account":1}') == [event("Closed")]
 
 
@@ -186,8 +186,6 @@ def test_a_record_of_a_renamed_class_says_how_to_read_it() -> None:
         (True, "Trip", "would be ignored"),
         (None, 5, "is 5"),
         (None, "Refund", "both have"),
-        (None, "trip.ended", "would not recognize"),
-        (None, "TRIP", "would not recognize"),
     ],
 )
 def test_an_unusable_stored_name_is_refused(tag: Any, name: Any, message: str) -> None:
@@ -252,5 +250,44 @@ def test_a_new_class_with_a_type_field_does_not_get_the_records_of_others() -> N
     assert read(kafkalite.json(union, untagged=paid), b'{"type":"Refund"}') == [refund("r")]
 
 
-def test_the_advice_for_a_lowercase_tag_is_not_a_stored_name() -> None:
-    assert unknown_class_fix("card").endswith("`type: Literal['card']`")
+@pytest.mark.parametrize("name", ["Letter", "SMS", "fax", "_push"])
+def test_a_single_class_refuses_another_class_whatever_its_name(define: Define, name: str) -> None:
+    email = define("Email", to=str)
+    other = define(name, to=str)
+    record = resolve(email | other).serialize(other(to="alice"))
+
+    with pytest.raises(DeserializationError, match=f"written as the class '{name}'"):
+        read(email, record)
+
+
+def test_a_single_class_refuses_a_class_that_declares_its_type_last(define: Define) -> None:
+    email = define("Email", to=str)
+    sms = define("SMS", to=str, type=Literal["sms.sent"])
+    message = sms(to="alice", type="sms.sent")
+
+    record = resolve(email | sms).serialize(message)
+
+    assert read(email | sms, record) == [message]
+    with pytest.raises(DeserializationError, match=r"written as the class 'sms\.sent'"):
+        read(email, record)
+
+
+def test_a_key_keeps_the_order_of_its_fields() -> None:
+    sms = dataclass("SMS", to=str, type=Literal["sms"])
+    codec = make_codec(dataclass("Email", to=str) | sms, is_json=True, is_sorted=True)
+
+    assert codec.encode(sms("alice", "sms")) == b'{"to":"alice","type":"sms"}'
+
+
+def test_a_union_with_a_new_discriminator_refuses_a_class_that_it_lacks() -> None:
+    union = dataclass("Email", to=str, kind=Literal["e"]) | dataclass("Letter", street=str, kind=Literal["l"])
+
+    with pytest.raises(DeserializationError, match="written as the class 'SMS'"):
+        read(union, b'{"type":"SMS","to":"alice"}')
+
+
+def test_a_class_with_any_name_can_be_renamed() -> None:
+    text = dataclass("TextMessage", to=str)
+    text.__stored_name__ = "SMS"
+
+    assert read(dataclass("Email", to=str) | text, b'{"type":"SMS","to":"alice"}') == [text("alice")]
