@@ -23,7 +23,7 @@ class QueryResult(AsyncIterator[sync.Row]):
 
     Iteration raises `QueryError` if DuckDB cannot finish the query.
 
-    A query that reads invalid records as NULL issues a `RuntimeWarning`, unless it selects `_error`.
+    A record that is malformed or does not fit its columns raises `QueryError` too, unless the query names `_error`.
 
     Canceling a task that is waiting for the next row does not skip any row. Conversions and exports run in a thread,
     and canceling the task does not interrupt them.
@@ -50,7 +50,7 @@ class QueryResult(AsyncIterator[sync.Row]):
 
     @property
     def warnings(self) -> list[str]:
-        """One line for each topic with invalid records that were read as NULL. Complete after the last row."""
+        """The warnings of a streaming query so far: one, if it has left out records that were late for their window."""
         return self._result.warnings
 
     async def __anext__(self) -> sync.Row:

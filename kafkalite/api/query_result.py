@@ -179,7 +179,7 @@ class QueryResult(Iterator[Row]):
     Iteration raises `QueryError` if DuckDB cannot finish the query. Printing a result, or displaying it in Jupyter,
     starts the query and shows its first rows without consuming them.
 
-    A query that reads invalid records as NULL issues a `RuntimeWarning`, unless it selects `_error`.
+    A record that is malformed or does not fit its columns raises `QueryError` too, unless the query names `_error`.
 
     Attributes:
         is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
@@ -206,7 +206,7 @@ class QueryResult(Iterator[Row]):
 
     @property
     def warnings(self) -> list[str]:
-        """One line for each topic with invalid records that were read as NULL. Complete after the last row."""
+        """The warnings of a streaming query so far: one, if it has left out records that were late for their window."""
         return list(self._source.warnings)
 
     def __next__(self) -> Row:
@@ -238,7 +238,7 @@ class QueryResult(Iterator[Row]):
             remarks.append("iteration has consumed the result, but df() and arrow() still work")
 
         columns = self.columns
-        caption = "; ".join(remarks + self.warnings)
+        caption = "; ".join(remarks)
         return Preview(columns, rows[:SHOWN_ROWS], f"({caption})")
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:

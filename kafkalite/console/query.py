@@ -19,7 +19,6 @@ import math
 import os
 import re
 import sys
-import warnings
 from asyncio.subprocess import Process
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from datetime import date
@@ -181,9 +180,7 @@ def main(store: str, write: str = "") -> None:
             result = opened.sql(query)
             code = NOT_CODE.sub(" ", query)
             is_windowed = result.is_endless and not is_confirmed and WINDOW_CLAUSE.search(code) is not None
-            # The page shows the result's warnings. On standard error, they would be taken for the cause of a crash.
-            with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
-                _print_rows(result, adds_window=is_windowed and not WINDOW_COLUMN.search(code))
+            _print_rows(result, adds_window=is_windowed and not WINDOW_COLUMN.search(code))
     except kafkalite.KafkaliteError as error:
         if isinstance(error, StorePermissionError) and "read_only=True" in str(error):
             if write:

@@ -2,18 +2,22 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from kafkalite import Store
 from kafkalite.errors import UnsupportedError
 from kafkalite.model import RowChange
-from kafkalite.runtime.log import warn_caller
 from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.output import RowOutput
 from kafkalite.sql.pipeline import Pipeline, log
 from kafkalite.sql.plan import Plan, as_literals, current_time
 from kafkalite.sql.statement import Parameters, Select
 from kafkalite.sql.topics import AnyTopic
+
+LATE_WARNING: Final = (
+    "records that arrive after their window has closed are left out: to accept later records, give the window a longer "
+    "GRACE PERIOD"
+)
 
 
 class StreamingQuery:
@@ -41,31 +45,19 @@ class StreamingQuery:
         return islice(self._changes(), self._limit)
 
     def _changes(self) -> Iterator[RowChange]:
-        """Yield changes forever. Warn once of values that fit no column, and once of late records."""
+        """Yield changes forever. Warn once of late records."""
         pipeline = self._pipeline
-        has_warned_of_late = False
         pipeline.start({}, {})
         while True:
             for step in pipeline.steps():
                 if step.error is not None:
                     raise step.error
-                if step.invalid and not any("does not fit" in warning for warning in self.warnings):
-                    message = f"a value does not fit its column, and is null: {step.invalid[0]}"
-                    self._warn(message)
-                    warn_caller(message)
-                if step.late and not has_warned_of_late:
-                    has_warned_of_late = True
-                    self._warn(
-                        "records that arrive after their window has closed are left out: to accept later records, give "
-                        "the window a longer GRACE PERIOD"
-                    )
+                if step.late and not self.warnings:
+                    self.warnings.append(LATE_WARNING)
+                    log.warning("%s", LATE_WARNING)
                 yield from step.changes
             # The state tracks its changes so that a persistent query can store them. This one stores nothing.
             pipeline.state.discard_changes()
-
-    def _warn(self, message: str) -> None:
-        self.warnings.append(message)
-        log.warning("%s", message)
 
     def table(self, table_format: str) -> NoReturn:
         """Raise `UnsupportedError`, because the result is unbounded."""

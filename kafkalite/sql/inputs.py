@@ -30,6 +30,7 @@ class Input:
 
     Attributes:
         relation: The name of the view that has the Arrow columns, before they are converted to their SQL types.
+        accepts_invalid: Whether the query reads the topic's `_error`, so that an invalid record does not fail it.
         is_provisional: Whether the topic had no value yet from which to infer columns.
         placeholders: Columns that the query names, and that are null while the input is provisional.
     """
@@ -43,10 +44,12 @@ class Input:
         *,
         has_star: bool,
         is_pinned: bool,
+        accepts_invalid: bool,
     ) -> None:
         """`known` are the types of an earlier run. With `is_pinned`, a column of numbers never becomes text."""
         self.topic = topic
         self.relation = f"#{topic.name}"
+        self.accepts_invalid = accepts_invalid
         self.is_provisional = known is None and not topic.has_values()
         self.placeholders: list[str] = []
         self.layout = topic.layout(words, known)
@@ -78,21 +81,13 @@ class Input:
         self.placeholders = []
 
     def decode(self, chunk: Chunk) -> tuple[pa.Table, dict[int, str]]:
-        """Return a chunk as a table in which unused columns are null, and why records do not fit, by index.
-
-        Raises:
-            QueryError: A record cannot be read, and the query does not use `_error`.
-        """
+        """Return a chunk as a table in which unused columns are null, and why records are invalid, by index."""
         layout = self.layout
         version = None
         while version != layout.version:  # a new column may be one that the query uses
             version = layout.version
             names = [name for name in layout.schema.names if self._has_star or name.lower() in self._named]
             batch, invalid, unreadable = layout.read(chunk, names, find_fields=self._has_star, pinned=self._is_pinned)
-
-        if unreadable and "_error" not in self._named and (self._is_pinned or not self._has_star):
-            index = min(unreadable)
-            raise QueryError(f"cannot read {record_name(self.topic.name, chunk, index)}: {unreadable[index]}")
 
         used = dict(zip(names, batch.columns, strict=True))
         arrays = [
@@ -127,8 +122,8 @@ class JoinedTable:
         self._database = database
         self._stream = TopicStream(columns.topic)
         self._table = f"#{columns.relation}"
-        self.warnings: list[str] = []
-        """Why a row does not fit its columns. The caller empties it."""
+        self._invalid_rows: dict[tuple[int, bytes | None], str] = {}
+        """Why each current row that is invalid is so, by its partition and key."""
 
     def create(self) -> None:
         """Create the table and the view, without rows."""
@@ -137,6 +132,16 @@ class JoinedTable:
         self._database.execute(f"CREATE OR REPLACE TABLE {quoted(self._table)} AS {rows}")
         self.input.create_view(self._table)
         self._stream.positions = {}
+        self._invalid_rows.clear()
+
+    def check_rows(self) -> None:
+        """Raise `QueryError` if a current row is invalid. Any record might join it, so none can be processed."""
+        if self._invalid_rows and not self.input.accepts_invalid:
+            problem = next(iter(self._invalid_rows.values()))
+            raise QueryError(
+                f"a joined row is invalid: {problem}. Write a valid record or a tombstone for its key, or name the "
+                "table's _error in the query"
+            )
 
     def update(self) -> bool:
         """Apply the topic's new records, and return whether the columns have changed."""
@@ -161,14 +166,16 @@ class JoinedTable:
                 self.input.register(keys)
                 changed = f"FROM {quoted(self.input.relation)}"
                 self._database.execute(f'DELETE FROM {table} WHERE (_partition, "#key") IN ({changed})')
+                for row_id in zip(chunk.partitions, chunk.columns.keys, strict=True):
+                    self._invalid_rows.pop(row_id, None)
 
                 for rows in latest([chunk]):
                     decoded, invalid = self.input.decode(rows)
                     if self.input.is_changed:
                         return False
-                    if invalid:
-                        index, reason = next(iter(invalid.items()))
-                        self.warnings.append(f"{record_name(topic.name, rows, index)}: {reason}")
+                    for index, reason in invalid.items():
+                        row_id = (rows.partitions[index], rows.columns.keys[index])
+                        self._invalid_rows[row_id] = f"{record_name(topic.name, rows, index)}: {reason}"
                     self.input.register(decoded.append_column("#key", pa.array(rows.columns.keys, pa.binary())))
                     self._database.execute(f"INSERT INTO {table} {changed}")
         except OffsetOutOfRangeError:  # Retention may have removed records that were not read yet.

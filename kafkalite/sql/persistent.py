@@ -45,7 +45,7 @@ from kafkalite.sql.plan import Plan
 from kafkalite.sql.topics import AnyTopic, RawTopic
 
 COUNTS: Final = ("read", "written", "late", "failed", "invalid")
-"""Records read, written, left out because they were late or failed, and read with a value that fits no column."""
+"""Records read, written, left out because they were late or failed, and read with nulls and an `_error`."""
 PROGRESS_COLUMNS: Final = ("read", "written", "lag", "late", "failed", "invalid")
 MAX_MESSAGE_CHARACTERS: Final = 1000
 """The limit of an error's text in a dead letter or a checkpoint."""
@@ -303,7 +303,9 @@ class QueryExecution:
                 )
 
             if step.error is not None:
-                self._warn_once("failed", counts, f"left out {step.error}")
+                if not self.counts["failed"] and not counts["failed"]:
+                    message = "the query %r left out %s (SHOW QUERIES counts further ones as 'failed')"
+                    log.warning(message, definition.name, str(step.error))
                 new_letters = self._letters(step.records, step.error)
                 size = sum(LETTER_OVERHEAD + len(msgspec.msgpack.encode(letter)) for letter in new_letters)
                 if new_letters and letters and letter_bytes + size > MAX_LETTER_BYTES and not is_atomic:
@@ -315,24 +317,15 @@ class QueryExecution:
                 letters += new_letters
                 letter_bytes += size
 
-            if step.invalid:
-                self._warn_once("invalid", counts, f"read null for a value that does not fit: {step.invalid[0]}")
             records += step.changes
             counts.update(
                 read=0 if step.records is None else len(step.records.partitions),
                 written=len(step.changes),
                 late=step.late,
                 failed=0 if step.error is None else 1,
-                invalid=len(step.invalid),
+                invalid=step.invalid,
             )
         return self._commit(records, letters, counts)
-
-    def _warn_once(self, count: str, pending: Counter[str], message: str) -> None:
-        """Log a message, unless this run has already counted such a record, in a commit or in `pending`."""
-        if not self.counts[count] and not pending[count]:
-            log.warning(
-                "the query %r %s (SHOW QUERIES counts further ones as %r)", self._definition.name, message, count
-            )
 
     def _letters(self, chunk: Chunk | None, error: QueryError) -> list[Any]:
         """Return the dead letter for a record, if the query has a topic for them."""

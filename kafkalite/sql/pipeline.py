@@ -25,7 +25,6 @@ from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import METADATA_COLUMNS
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
-from kafkalite.runtime.log import RepeatedLog
 from kafkalite.runtime.log import log as get_logger
 from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
@@ -38,13 +37,12 @@ from kafkalite.sql.state import GROUP, ROW, QueryState
 from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.syntax import Node, expression, parse, qualified, replace, text_of, walk
-from kafkalite.sql.table import Condition, TopicTable
+from kafkalite.sql.table import SKIP_HINT, Condition, TopicTable
 from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
 
 T = TypeVar("T")
 
 log: Final = get_logger("kafkalite.sql")
-rarely: Final = RepeatedLog("kafkalite.sql")
 
 Types = dict[str, dict[str, str]]
 """The column types of a query, by topic."""
@@ -58,8 +56,8 @@ class PipelineStep(NamedTuple):
     changes: Sequence[Any] = ()
     records: Chunk | None = None
     late: int = 0
-    invalid: Sequence[str] = ()
-    """A message for each record that has a value that does not fit its column."""
+    invalid: int = 0
+    """The number of invalid records that were read with nulls, because the query names `_error`."""
     error: QueryError | None = None
     """Why one record, or the row of one group, was left out."""
 
@@ -100,9 +98,15 @@ class Pipeline:
         has_star = plan.has_star and not copies_bytes
         self._inputs = {
             topic.name: Input(
-                database, topic, words, types.get(topic.name), has_star=has_star, is_pinned=output.is_stored
+                database,
+                topic,
+                words,
+                types.get(topic.name),
+                has_star=has_star,
+                is_pinned=output.is_stored,
+                accepts_invalid=_reads_error(plan, alias),
             )
-            for topic in plan.topics.values()
+            for alias, topic in plan.topics.items()
         }
         self._source, *others = self._inputs.values()
         self._joined = [JoinedTable(database, topic_input) for topic_input in others]
@@ -377,9 +381,7 @@ class Pipeline:
                 raise self._explained(error) from error
 
         for joined in self._joined:
-            if joined.warnings:
-                rarely.warning("a joined row has a value that does not fit its column: %s", joined.warnings[0])
-                joined.warnings.clear()
+            joined.check_rows()
 
     def _check_widening(self, columns: Input, before: Mapping[str, str]) -> None:
         """Raise if earlier results would have been different with a column's new type, as 1 becomes '1.0' in text."""
@@ -439,6 +441,9 @@ class Pipeline:
 
         types = self._source.layout.types()
         table, invalid = self._source.decode(current)
+        if invalid and not self._source.accepts_invalid:
+            index = min(invalid)
+            raise QueryError(f"{record_name(source.name, current, index)}: {invalid[index]}. {SKIP_HINT}")
         if self._source.is_changed:
             self._check_widening(self._source, types)
             self._bind()
@@ -463,8 +468,7 @@ class Pipeline:
                 name = record_name(source.name, current, observed.future[0])
                 log.warning("%s is far in the future: it counts in its window, but closes no other window", name)
         self._has_results = True
-        messages = [f"{record_name(source.name, current, index)}: {why}" for index, why in sorted(invalid.items())]
-        return PipelineStep(changes, chunk, observed.late if observed else 0, messages)
+        return PipelineStep(changes, chunk, observed.late if observed else 0, len(invalid))
 
     def _stream_changes(self, chunk: Chunk, table: pa.Table, live: list[bool] | None) -> list[Any]:
         """Return the changes of a query over a stream and without groups, in the order of their records.
@@ -644,6 +648,12 @@ def _names_to_decode(plan: Plan, output: Output) -> set[str]:
     if plan.window is not None:
         names.add("_timestamp")
     return names
+
+
+def _reads_error(plan: Plan, alias: str) -> bool:
+    """Return whether a query names the column `_error` of the topic with this alias."""
+    paths = ([name.lower() for name in part.get("column_names", ())] for part in walk(plan.node))
+    return any(path in (["_error"], [alias.lower(), "_error"]) for path in paths)
 
 
 def _uses_rows(plan: Plan) -> bool:

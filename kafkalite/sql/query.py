@@ -9,7 +9,6 @@ import duckdb
 
 from kafkalite import Store
 from kafkalite.errors import QueryError, UnsupportedError
-from kafkalite.runtime.log import warn_caller
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
 from kafkalite.sql.database import Interruptible, add_table, connect
@@ -77,14 +76,15 @@ class _Source:
         self.layout = topic.initial_layout(usage.names)
         self._records = StoredRecords(topic, self.layout)
         self._has_star = usage.has_star
-        self._uses_all_fields = usage.has_star or "_error" in map(str.lower, usage.names)
+        self._names_error = "_error" in map(str.lower, usage.names)
+        self._uses_all_fields = usage.has_star or self._names_error
         self._occurs_once = usage.tables.count(topic.name.lower()) == 1
         self._is_verified = False
         infer(self.layout, self._records.sample(), self._records())
         self.table = self.new_table()
 
     def new_table(self) -> TopicTable:
-        self.table = TopicTable(self.layout, self._records, find_fields=self._has_star)
+        self.table = TopicTable(self.layout, self._records, find_fields=self._has_star, names_error=self._names_error)
         return self.table
 
     def verify(self, condition: Condition | None = None, *, all_fields: bool = False) -> None:
@@ -125,6 +125,7 @@ class StoredQuery:
 
     is_endless = False
     may_retract = False
+    warnings = ()
 
     def __init__(self, store: Store, query: str, parameters: Parameters, handles: Sequence[AnyTopic]) -> None:
         self._store = store
@@ -135,7 +136,6 @@ class StoredQuery:
         self._interruptible = Interruptible(self._database, self._cursor)
         self._sources: dict[str, _Source] = {}
         self._relation: Any = None
-        self._warned_sources: set[str] = set()
         self._first_rows: list[Any] | None = None
 
         try:
@@ -183,11 +183,6 @@ class StoredQuery:
     def types(self) -> list[str]:
         """The SQL type of each column."""
         return [str(kind) for kind in self._relation.types]
-
-    @property
-    def warnings(self) -> list[str]:
-        """Descriptions of the invalid records that the query has read as nulls so far."""
-        return [warning for source in self._sources.values() if (warning := source.table.warning)]
 
     def _bind(self) -> None:
         """Have DuckDB check the query against the current columns."""
@@ -264,13 +259,11 @@ class StoredQuery:
         """Run the query, and yield its rows."""
         rows = self._start()
         while rows:
-            self._warn_of_invalid_records()  # The caller may stop at any row.
             yield from rows
             try:
                 rows = self._interruptible(lambda: self._cursor.fetchmany(FETCH_ROWS))
             except QueryError as error:
                 raise self._explained(error) from error.__cause__
-        self._warn_of_invalid_records()
 
     def table(self, table_format: str) -> Any:
         """Run the query, and return an Arrow, pandas or Polars table."""
@@ -278,17 +271,7 @@ class StoredQuery:
         def convert() -> Any:
             return getattr(self._relation, TABLE_METHODS[table_format])()  # binding again replaces the relation
 
-        table = self._run(convert, lambda _: True)
-        self._warn_of_invalid_records()
-        return table
-
-    def _warn_of_invalid_records(self) -> None:
-        """Issue a `RuntimeWarning` per topic whose invalid records the query has read as NULL."""
-        for name, source in self._sources.items():
-            warning = source.table.warning
-            if warning and name not in self._warned_sources:
-                self._warned_sources.add(name)
-                warn_caller(warning)
+        return self._run(convert, lambda _: True)
 
 
 def _check_read_only(database: duckdb.DuckDBPyConnection, query: str) -> None:

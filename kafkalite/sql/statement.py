@@ -336,7 +336,7 @@ class _Parser:
         return int(text)
 
     def _window(self, *, is_final: bool) -> Window:
-        """Parse what follows WINDOW. The default grace period is a day, or zero with EMIT FINAL."""
+        """Parse what follows WINDOW. The default grace period is a day, but EMIT FINAL must name one."""
         kind = self._expect("TUMBLING", "HOPPING", "SESSION")
         if kind == "SESSION":
             raise UnsupportedError(f"session windows are not supported: {OTHER_SYSTEMS}")
@@ -348,11 +348,16 @@ class _Parser:
             advance_ms = self._duration_ms()
         if self.accept(", RETENTION"):
             raise UnsupportedError("RETENTION is not supported: use WITH (retention_ms = …) for the target topic")
-        grace_ms = 0 if is_final else DAY_MS
-        if self.accept(", GRACE PERIOD"):
-            grace_ms = self._duration_ms()
+        has_grace = self.accept(", GRACE PERIOD")
+        grace_ms = self._duration_ms() if has_grace else DAY_MS
         self._expect(")")
 
+        if is_final and not has_grace:
+            raise QueryError(
+                "EMIT FINAL needs a GRACE PERIOD, which says how long a window waits for records that arrive out of "
+                "order. Later ones are left out. Add one, as in WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 1 MINUTE). "
+                "A stored query that names none has GRACE PERIOD 0 SECONDS"
+            )
         if not 0 < advance_ms <= size_ms <= advance_ms * MAX_OVERLAP:
             raise QueryError(
                 f"a window of {size_ms} ms that advances by {advance_ms} ms is not valid: SIZE must be positive, and "

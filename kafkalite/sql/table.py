@@ -24,7 +24,7 @@ from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, METADATA_COL
 
 INDEX_COLUMN: Final = ""
 """The column with a row's index in its chunk. No other column has this name."""
-SKIP_HINT: Final = "To skip such records, add WHERE _error IS NULL; their bytes are in _value_bytes"
+SKIP_HINT: Final = "To skip such records, add WHERE _error IS NULL. To see them, select _error and _value_bytes"
 
 _FORMAT: Final = ds.IpcFileFormat()
 _FILE_SYSTEM: Final = LocalFileSystem()
@@ -39,14 +39,21 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
     """The records of a topic, with the columns that the layout has now.
 
     `chunks` returns at least the records that satisfy a condition. With `find_fields`, the query uses all fields.
+    An invalid record fails a scan, unless the query `names_error` and the scan reads that column.
     """
 
     def __init__(
-        self, layout: Layout, chunks: "Callable[[Condition | None], Iterable[Chunk]]", *, find_fields: bool = False
+        self,
+        layout: Layout,
+        chunks: "Callable[[Condition | None], Iterable[Chunk]]",
+        *,
+        find_fields: bool = False,
+        names_error: bool = False,
     ) -> None:
         self.layout = layout
         self._chunks = chunks
         self._find_fields = find_fields
+        self._names_error = names_error
         self._version = layout.version
         self._schema = layout.select(sorted(layout.schema.names, key=lambda name: name != "_offset"))
         self._used = layout.named
@@ -94,8 +101,9 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
             first_names = list(needed)
 
         decoded = self._decode(chunk, first_names, [*names, *self._used])
-        if (decoded.invalid or decoded.unreadable) and "_error" not in (*first_names, *names):
-            self._report(chunk, decoded, scan)
+        accepts_invalid = self._names_error and "_error" in (*first_names, *names)
+        if (decoded.invalid or decoded.unreadable) and not accepts_invalid:
+            self._refuse_invalid(chunk, decoded, condition)
 
         if condition is None:
             yield decoded.batch
@@ -109,29 +117,16 @@ class TopicTable(ds.Dataset):  # type: ignore[misc]  # pyarrow has no types
             raise ColumnTypeError(f"the columns of topic {self.layout.topic!r} changed")
         return decoded
 
-    def _report(self, chunk: Chunk, decoded: Decoded, scan: "TableScan") -> None:
-        """Count the invalid records and raise for an unreadable one, unless the condition certainly excludes them."""
-        problems = decoded.invalid.keys() | decoded.unreadable.keys()
-        condition = scan.condition
+    def _refuse_invalid(self, chunk: Chunk, decoded: Decoded, condition: "Condition | None") -> None:
+        """Raise `QueryError` for the first invalid record that the condition does not certainly exclude."""
+        problems = decoded.invalid | decoded.unreadable
+        indexes = set(problems)
         if condition is not None and set(condition.names) <= METADATA_COLUMNS.keys() - {"_value"}:
-            problems &= set(condition.matching(decoded.batch, or_null_key=True))
+            indexes &= set(condition.matching(decoded.batch, or_null_key=True))
 
-        for index in sorted(problems):
-            place = f"topic {self.layout.topic!r}, {chunk.place(index)}"
-            if index in decoded.unreadable:
-                raise QueryError(f"{place}: {decoded.unreadable[index]}. {SKIP_HINT}")
-            scan.invalid_count += 1
-            if not scan.first_invalid:
-                scan.first_invalid = f"{place}: {decoded.invalid[index]}"
-
-    @property
-    def warning(self) -> str | None:
-        """A description of the invalid records that the scans turned into nulls, if there were any."""
-        scan = max(self.scans, key=lambda scan: scan.invalid_count, default=None)
-        if scan is None or not scan.invalid_count:
-            return None
-        records = "1 invalid record was" if scan.invalid_count == 1 else f"{scan.invalid_count} invalid records were"
-        return f"{records} read with NULL values; select _error for details. The first is in {scan.first_invalid}"
+        if indexes:
+            index = min(indexes)
+            raise QueryError(f"topic {self.layout.topic!r}, {chunk.place(index)}: {problems[index]}. {SKIP_HINT}")
 
 
 @dataclass
@@ -140,8 +135,6 @@ class TableScan:
 
     condition: "Condition | None"
     is_finished: bool = False
-    invalid_count: int = 0
-    first_invalid: str = ""
 
 
 class _Scanner:

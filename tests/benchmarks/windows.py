@@ -25,7 +25,7 @@ STALL_SECONDS: Final = 120
 AGGREGATES: Final = "origin, count(*) AS n, sum(distance) AS miles, avg(dep_delay) AS mean, max(dep_delay) AS worst"
 QUERY: Final = f"""
     CREATE TABLE hourly AS SELECT window_start, {AGGREGATES}
-    FROM flights WINDOW TUMBLING (SIZE 1 HOUR) GROUP BY origin EMIT FINAL
+    FROM flights WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 0 SECONDS) GROUP BY origin EMIT FINAL
 """
 
 

@@ -3,9 +3,7 @@
 COPY is handled here and not in `Store.sql`, which must never write files: the console passes it untrusted text.
 """
 
-import warnings
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -57,7 +55,7 @@ class SqlSession:
 
         needs_write = is_write(statement)
         opened = connect(self.store) if is_declaration(statement) else open_store(self.store, write=needs_write)
-        with opened, _without_python_warnings():
+        with opened:
             result = opened.sql(statement)
             self.is_streaming = result.is_endless
             try:
@@ -88,12 +86,11 @@ class SqlSession:
         query, path, file_format = export
         if is_write(query):
             raise CommandFailedError(f"{first_keyword(query)} has no result to export: use a SELECT")
-        with open_store(self.store) as opened, _without_python_warnings():
+        with open_store(self.store) as opened:
             if not is_url(self.store) and path.exists() and path.samefile(Path(self.store)):
                 raise CommandFailedError(f"{path} is the store itself: export to another file")
             result = opened.sql(query)
             count = result.to_parquet(path) if file_format == "parquet" else result.to_csv(path)
-            _print_warnings(result)
         output.print_message(f"wrote {output.plural(count, 'row')} to {path}")
 
 
@@ -102,11 +99,6 @@ def _until_caught_up(progress: QueryResult) -> Iterator[Row]:
         yield row
         if row["lag"] == 0:
             return
-
-
-def _without_python_warnings() -> AbstractContextManager[object]:
-    """Return a `with` block in which a query issues no warnings, because `_print_warnings` would repeat them."""
-    return warnings.catch_warnings(action="ignore", category=RuntimeWarning)
 
 
 def _print_warnings(result: QueryResult) -> None:

@@ -580,7 +580,7 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
         for query, legend in {
             f"SELECT origin, {window} CHANGES": "window_start EWR JFK LGA",
             f"SELECT origin, WINDOWSTART, {window} CHANGES": "WINDOWSTART EWR JFK LGA",
-            f"SELECT origin, {window} FINAL": "window_start EWR JFK LGA",
+            f"SELECT origin, {window.replace('1 DAY', '1 DAY, GRACE PERIOD 0 DAYS')} FINAL": "window_start EWR JFK LGA",
             "SELECT count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY) EMIT CHANGES": "window_start n",
             "SELECT * FROM flights": "_timestamp distance",
             "SELECT 2013 AS year, day(_timestamp) AS day, count(*) AS n FROM flights GROUP BY ALL": "day n",

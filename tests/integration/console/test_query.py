@@ -143,3 +143,12 @@ def test_closing_ends_the_process_of_a_query_that_is_still_running(open_store: O
         assert child.returncode is not None
 
     asyncio.run(run())
+
+
+def test_a_malformed_record_is_an_error(open_store: OpenStore, tmp_path: Path) -> None:
+    store = open_store(tmp_path / "shop.klite")
+    store.topic("orders").append_many([b'{"n": 1}', b'{"n": 2'])
+
+    lines = asyncio.run(lines_of(store, "SELECT sum(n) FROM orders"))
+
+    assert "partition 0, offset 1" in lines[-1]["error"]

@@ -18,7 +18,8 @@ def test_a_sparse_partition_does_not_run_ahead(open_store: OpenStore, monkeypatc
     for second in range(30):
         for partition in (0, 1, 1, 1, 1):
             topic.append(b"{}", partition=partition, timestamp_ms=second * 1000)
-    store.sql("CREATE TABLE c AS SELECT count(*) AS n FROM t WINDOW TUMBLING (SIZE 1 SECOND) EMIT FINAL")
+    window = "WINDOW TUMBLING (SIZE 1 SECOND, GRACE PERIOD 0 SECONDS)"
+    store.sql(f"CREATE TABLE c AS SELECT count(*) AS n FROM t {window} EMIT FINAL")
     definition = Catalog(store).queries["c"]
     with QueryExecution(store, definition, ()) as run:
         while run.lag:

@@ -225,42 +225,15 @@ def test_too_many_fields_must_be_named(store: kafkalite.Store, monkeypatch: pyte
         list(store.sql("SELECT * FROM t"))
 
 
-def test_invalid_records_cause_a_warning(store: kafkalite.Store) -> None:
+def test_only_the_fields_that_a_query_uses_must_be_valid(store: kafkalite.Store) -> None:
     hide(store, {"x": 1}, None, b"{broken", b'{"x": "\xff"}', b'{"x": 1, "other": "\xff"}')
-    result = store.sql("SELECT sum(x) FROM t")
-    assert list(result) == [(13,)]
-    (warning,) = result.warnings
-    assert warning.startswith("2 invalid records")
-    assert "topic 't', partition 0, offset 7" in warning
-    result = store.sql("SELECT sum(x), count(_error) FROM t WHERE _offset IN (6, 7, 8)")
-    assert list(result) == [(None, 2)]
-    assert result.warnings == []
 
-
-@pytest.mark.parametrize("read", [list, next, kafkalite.QueryResult.arrow])
-def test_invalid_records_cause_one_python_warning(store: kafkalite.Store, read: Callable[..., object]) -> None:
-    store.topic("payments").append_many([b'{"amount": 1}', b'{"amount": 2}', b'{"amount": 1000,}'])
-
-    with pytest.warns(RuntimeWarning, match="topic 'payments', partition 0, offset 2") as issued:
-        read(store.sql("SELECT sum(amount) FROM payments"))
-
-    assert [warning.filename for warning in issued] == [__file__]
-
-
-def test_a_result_that_invalid_records_leave_empty_causes_a_warning(store: kafkalite.Store) -> None:
-    store.topic("payments").append_many([b'{"amount": 1}', b'{"amount": 2}', b'{"amount": 1000,}'])
-
-    with pytest.warns(RuntimeWarning, match="offset 2"):
-        rows = list(store.sql("SELECT amount FROM payments WHERE amount > 100"))
-
-    assert rows == []
-
-
-def test_a_streaming_query_warns_of_invalid_records(store: kafkalite.Store) -> None:
-    store.topic("payments").append_many([b'{"amount": 1}', b'{"amount": 2}', b'{"amount": 1000,}'])
-
-    with pytest.warns(RuntimeWarning, match="offset 2"):
-        list(store.sql("SELECT amount FROM payments EMIT CHANGES LIMIT 3"))
+    with pytest.raises(QueryError, match="topic 't', partition 0, offset 7"):
+        list(store.sql("SELECT sum(x) FROM t"))
+    with pytest.raises(QueryError, match="topic 't', partition 0, offset 8"):
+        list(store.sql("SELECT sum(x) FROM t WHERE _offset > 7"))
+    assert list(store.sql("SELECT sum(x) FROM t WHERE _offset = 9")) == [(1,)]
+    assert list(store.sql("SELECT sum(x), count(_error) FROM t WHERE _offset IN (6, 7, 8)")) == [(None, 2)]
 
 
 def test_binary_keys_stay_distinct(store: kafkalite.Store) -> None:
@@ -280,14 +253,14 @@ def test_declared_columns_never_widen(store: kafkalite.Store) -> None:
         store,
         'orderid BIGINT, price DECIMAL(9,2), at TIMESTAMP, tags ARRAY<STRING>, "to" STRUCT<city TEXT>, "T" STRING',
     )
-    rows = list(store.sql("SELECT * FROM t"))
+    rows = list(store.sql("SELECT *, _error AS reason FROM t"))
     assert [row[:7] for row in rows] == [
         (1, Decimal("10.50"), dt.datetime(2026, 3, 1, 12), ["a"], {"city": "Oslo"}, None, None),  # noqa: DTZ001
         (None, None, None, None, None, "3", None),
     ]
     assert rows[0]["_error"] is None
     assert re.fullmatch(r"'orderid'.* 2\.5\b.*BIGINT", rows[1]["_error"])
-    assert store.topic("t").to_arrow().read_all()["price"].to_pylist() == [Decimal("10.50"), None]
+    assert store.topic("t").to_arrow(keep_invalid=True).read_all()["price"].to_pylist() == [Decimal("10.50"), None]
 
 
 def test_starting_types_widen_and_stale_ones_are_ignored(store: kafkalite.Store) -> None:

@@ -290,7 +290,12 @@ def test_headers_keep_their_bytes_when_one_is_added(store: kafkalite.Store) -> N
     [
         ("* FROM t WHERE error IS NOT NULL", [{"id": 0}] * 600 + [{"error": "x"}], [{"id": 0}] * 600, {"written": 0}),
         ("* FROM t WHERE level = 'error'", [{"level": "error"}], [{"level": 50}, {"level": "error"}], {"written": 1}),
-        ("* FROM t WHERE n > 100", [{"n": 500}], [{"n": "n/a"}, {"n": 900}], {"written": 1, "invalid": 1}),
+        (
+            "* FROM t WHERE n > 100 AND _error IS NULL",
+            [{"n": 500}],
+            [{"n": "n/a"}, {"n": 900}],
+            {"written": 1, "invalid": 1},
+        ),
         ("* FROM t WHERE n > 9223372036854775807", [{"n": 1}], [{"n": 2**63}, {"n": 2**63 - 1}], {"written": 1}),
         ("* FROM t WHERE before->>'id' = '7'", [{"before": None}], [{"before": {"id": 7}}], {"written": 1}),
         ("name, count(*) AS n FROM t GROUP BY name", [{"name": "a"}], [{"name": 7}, {"name": "a"}], {"written": 2}),

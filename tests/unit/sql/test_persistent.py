@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 import kafkalite
@@ -383,3 +384,24 @@ def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
     add(store, 4)
     assert run(store)["totals"]["read"] == 3
     assert [row["total"] for row in values(store, "totals")] == [1, 3, 7]
+
+
+@pytest.mark.parametrize("prefix", ["", "CREATE TABLE hourly AS", "INSERT INTO hourly"])
+def test_emit_final_needs_a_grace_period(store: kafkalite.Store, prefix: str) -> None:
+    store.topic("clicks")
+
+    with pytest.raises(QueryError, match="EMIT FINAL needs a GRACE PERIOD"):
+        store.sql(f"{prefix} SELECT count(*) AS n FROM clicks WINDOW TUMBLING (SIZE 1 HOUR) EMIT FINAL")
+
+
+def test_a_stored_query_without_a_grace_period_keeps_its_meaning(store: kafkalite.Store) -> None:
+    store.topic("clicks")
+    click(store, 5, 61, 59)
+    statement = HOURLY.replace("10 MINUTES", "0 SECONDS")
+    store.sql(statement)
+    text = statement.replace(", GRACE PERIOD 0 SECONDS", "")
+    definition = msgspec.structs.replace(Catalog(store).queries["hourly"], sql=text)
+    store.topic("_sql").append(msgspec.json.encode(definition), key=b"query:hourly")
+
+    assert run(store)["hourly"]["late"] == 1
+    assert counts(store) == [(0, 1)]

@@ -109,6 +109,7 @@ def test_a_stream_may_start_with_tombstones(store: kafkalite.Store) -> None:
 
 def test_a_tombstone_closes_no_window_and_is_never_late(store: kafkalite.Store) -> None:
     store.topic("events").append_many([b"{}", None, b"{}", b"{}", None], timestamps_ms=[1, 5000, 2, 1000, 3])
-    text = "INSERT INTO counts SELECT count(*) AS n FROM events WINDOW TUMBLING (SIZE 1 SECOND) EMIT FINAL"
+    window = "WINDOW TUMBLING (SIZE 1 SECOND, GRACE PERIOD 0 SECONDS)"
+    text = f"INSERT INTO counts SELECT count(*) AS n FROM events {window} EMIT FINAL"
     assert catch_up(store, text) == {"read": 5, "written": 1, "lag": 0}
     assert list(store.sql("SELECT n FROM counts")) == [(2,)]

@@ -69,8 +69,24 @@ def test_a_retraction_is_marked(row_format: Format, expected: list[str], capsys:
 
 def test_warnings_go_to_standard_error(run: Run, path: Path) -> None:
     with kafkalite.connect(path) as store:
+        store.topic("clicks").append_many([b"{}"] * 3, timestamps_ms=[0, 5000, 1])
+    window = "WINDOW TUMBLING (SIZE 1 SECOND, GRACE PERIOD 0 SECONDS)"
+
+    result = run("sql", path, f"SELECT count(*) FROM clicks {window} EMIT FINAL LIMIT 1")
+
+    assert result.exit_code == 0
+    assert "warning: records that arrive after their window has closed" in result.stderr
+
+
+def test_a_malformed_record_fails_a_query_and_an_export(run: Run, path: Path, tmp_path: Path) -> None:
+    with kafkalite.connect(path) as store:
         store.topic("orders").append_many([b'{"n": 1}', b'{"n": 2}', b"{not JSON"])
-        result = store.sql("SELECT sum(n) FROM orders")
-        assert list(result) == [(3,)]
-        (warning,) = result.warnings
-    assert run("sql", path, "SELECT sum(n) FROM orders").stderr == f"warning: {warning}\n"
+    export = tmp_path / "orders.csv"
+
+    query_result = run("sql", path, "SELECT sum(n) FROM orders")
+    export_result = run("sql", path, "SELECT * FROM orders", "--output", export)
+
+    assert query_result.exit_code == 1
+    assert "offset 2" in query_result.stderr
+    assert export_result.exit_code == 1
+    assert not export.exists()
