@@ -236,9 +236,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
                 partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
                 are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
-                past their replacements, so that no key is missed.
+                call, or `None` to keep waiting for new records. If compaction replaces unread records, "end" moves past
+                their replacements, so that no key is missed. Times select records by their timestamps, in whatever
+                order those are, so a read until a time scans to the end. With `None`, a time in `start` only finds
+                the first record.
 
         Returns:
             An asynchronous iterator of records, ordered within each partition. It behaves like the one from

@@ -9,6 +9,7 @@ Modules:
     topic           `Topic`: appends and reads
 
     positions       turns `start` and `until` into offsets
+    periods         selects records by their timestamps
     batches         deserializes what a backend returns
     history         reads the records of one key
     checked_reads   makes a read count in the transaction that consumes it

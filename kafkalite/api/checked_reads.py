@@ -80,8 +80,6 @@ def resolve_scan(
     topic: "Topic[Any, Any]", partition: int | None, key: Any, start: Position, until: Until
 ) -> tuple[Source, list[Extent]]:
     """Resolve the arguments of `read` to offsets, and return those with the read's extents."""
-    # A time may stand for an offset before a partition's end. New records then make no difference.
-    earlier_ends = topic._end_offsets() if isinstance(until, datetime | timedelta) else {}
     source = topic._source(partition, key, start, until)
     if until is None:
         return source, [FollowerExtent(topic)]
@@ -89,7 +87,7 @@ def resolve_scan(
     ends = {}
     for number, _, end in source.ranges:
         is_explicit = number in until if isinstance(until, Mapping) else until == "earliest" or isinstance(until, int)
-        if not is_explicit and end is not None and end >= earlier_ends.get(number, 0):
+        if not is_explicit and end is not None:
             ends[number] = end
     if not ends:
         return source, []

@@ -24,6 +24,7 @@ from kafkalite.api.checked_reads import CheckedRuns, Extent, OpenRead, resolve_s
 from kafkalite.api.following import Follower
 from kafkalite.api.handle import Handle, finish_sends, producer_defaults
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
+from kafkalite.api.periods import PeriodReader, period_of
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult, refuse_query
@@ -247,9 +248,10 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
                 partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
                 are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records. A time stands for the first record at or after it; to
-                select records by their timestamps, use `Store.sql`. If compaction replaces unread records, "end" moves
-                past their replacements, so that no key is missed.
+                call, or `None` to keep waiting for new records. If compaction replaces unread records, "end" moves past
+                their replacements, so that no key is missed. Times select records by their timestamps, in whatever
+                order those are, so a read until a time scans to the end. With `None`, a time in `start` only finds
+                the first record.
 
         Returns:
             An iterator of records, ordered within each partition. It behaves like the one from `Topic.read`.
@@ -280,13 +282,21 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     ) -> OpenRead:
         """Open the reader for the arguments of `read`. asyncio passes its own `wait`, which does not sleep."""
         self._handle.check_open()
+        period = period_of(start, until)
+        if period is not None:
+            until = period.until
+
         sources = []
         extents: list[Extent] = []
         for topic in topics:
             source, topic_extents = resolve_scan(self._own_topic(topic), None, None, start, until)
             sources.append(source)
             extents += topic_extents
-        return OpenRead(open_reader(self._backend, sources, until, wait), extents)
+
+        reader = open_reader(self._backend, sources, until, wait)
+        if period is not None:
+            reader = PeriodReader(reader, period.timestamps_ms, wait)
+        return OpenRead(reader, extents)
 
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
         """Return an existing topic of this store, given a handle or a name. With a name, keys and values are bytes."""

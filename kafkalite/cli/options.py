@@ -162,7 +162,10 @@ def start_option[F: Callable[..., Any]](command: F) -> F:
 def until_option[F: Callable[..., Any]](command: F) -> F:
     """Add `until: PositionSpec | None` from `--until`, which is exclusive."""
     return click.option(
-        "--until", type=PositionType(), metavar="WHERE", help="Where to stop (exclusive), in the format of --offset."
+        "--until",
+        type=PositionType(),
+        metavar="WHERE",
+        help="Where to stop (exclusive), in the format of --offset. A time selects every earlier timestamp.",
     )(command)
 
 

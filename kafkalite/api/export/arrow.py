@@ -1,11 +1,13 @@
 """`Topic.to_arrow`, built on the public API so that it works on every backend. Needs pyarrow (extra `sql`)."""
 
 from collections.abc import Iterable
+from datetime import datetime, timedelta
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from kafkalite.errors import QueryError
 from kafkalite.formats.tables.chunk import Chunk, ChunkFollower, from_batches
 from kafkalite.formats.tables.declared import read_declaration
 from kafkalite.formats.tables.layout import Layout, sample, table_serdes
@@ -16,7 +18,9 @@ if TYPE_CHECKING:
     from kafkalite.api.topic import Topic
 
 
-def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, until: Until) -> pa.RecordBatchReader:
+def to_arrow(
+    store: StoreReader, topic: "Topic[Any, Any]", start: Position, until: Until, *, keep_invalid: bool
+) -> pa.RecordBatchReader:
     """Return a topic's records from `start` until `until` as an Arrow stream."""
     raw_topic = store.topic(topic.name, create=False)  # This handle has no serdes.
     _ = topic.partition_count  # raises UnknownTopicError if the name now belongs to another topic
@@ -24,6 +28,8 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
     # A chunk has serialized records that become one Arrow batch. A `ChunkFollower` waits for new records.
     chunks: Iterable[Chunk]
     if until is None:
+        if isinstance(start, datetime | timedelta):
+            start = raw_topic.offsets_for_time(start)  # The fields are learned from all records that the follower gets.
         chunks = ChunkFollower(raw_topic, start)
     else:
         chunks = from_batches(raw_topic.batches(start=start, until=until))
@@ -43,7 +49,16 @@ def to_arrow(store: StoreReader, topic: "Topic[Any, Any]", start: Position, unti
         layout.learn(chunk)
     layout.finalize()
 
-    # The layout is final, so a new field that `find_fields` detects sets the row's `_error` instead of adding a
-    # column.
-    batches = (layout.read(chunk, layout.schema.names, find_fields=True).batch for chunk in chunks)
-    return pa.RecordBatchReader.from_batches(layout.schema, batches)
+    def convert(chunk: Chunk) -> pa.RecordBatch:
+        # The layout is final, so a new field that `find_fields` detects makes its record invalid.
+        batch, invalid, unreadable = layout.read(chunk, layout.schema.names, find_fields=True)
+        problems = invalid | unreadable
+        if problems and not keep_invalid:
+            index = min(problems)
+            raise QueryError(
+                f"topic {topic.name!r}, {chunk.place(index)}: {problems[index]}. To get such records with nulls, and "
+                "with the reason in _error, pass keep_invalid=True"
+            )
+        return batch
+
+    return pa.RecordBatchReader.from_batches(layout.schema, map(convert, chunks))

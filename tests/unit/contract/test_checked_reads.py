@@ -81,10 +81,13 @@ def test_a_scan_depends_only_on_its_own_partitions(store: Store) -> None:
 
 
 @on_kafkalite
-def test_a_scan_up_to_a_past_time_has_no_conflict(store: Store, table: Table) -> None:
+def test_a_scan_up_to_a_past_time_conflicts_with_a_late_record(store: Store, table: Table) -> None:
     table.append(4, key="a")
 
-    assert not has_conflict(store, lambda: list(table.read(until=timedelta(hours=1))), lambda: table.append(5, key="a"))
+    def read() -> list[Any]:
+        return list(table.read(until=timedelta(hours=1)))
+
+    assert has_conflict(store, read, lambda: table.append(5, key="a", timestamp_ms=4))
 
 
 @everywhere

@@ -9,7 +9,7 @@ import kafkalite
 from kafkalite import Record
 from kafkalite.errors import ConfigError, DeserializationError, OffsetOutOfRangeError
 from tests.kit.awaiting import started
-from tests.unit.contract.kit import blocking_only
+from tests.unit.contract.kit import SERVERS, blocking_only, only
 from tests.unit.local.read.waiting import on_wait
 
 
@@ -78,6 +78,51 @@ def test_positions(store: kafkalite.Store) -> None:
     assert sorted(record.value for record in topic.tail(1)) == ["d", "x"]  # one from each partition
     assert topic.beginning_offsets() == {0: 0, 1: 0}
     assert topic.end_offsets() == {0: 4, 1: 1}
+
+
+def test_a_period_has_its_records_in_any_order(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key=str, value=int)
+    for seconds in [[9, 10], [12], [8], [13, 11, 7], [10]]:
+        timestamps_ms = [second * 1000 for second in seconds]
+        topic.append_many(seconds, keys=["a"] * len(seconds), timestamps_ms=timestamps_ms)
+    topic.append(11, key="b", timestamp_ms=11_999)
+    start = datetime.fromtimestamp(10, UTC)
+    until = datetime.fromtimestamp(12, UTC)
+
+    assert [record.value for record in topic.read(start=start, until=until)] == [10, 11, 10, 11]
+    assert [record.value for record in store.read([topic], start=start, until=until)] == [10, 11, 10, 11]
+    assert [value for batch in topic.batches(start=start, until=until) for value in batch.values] == [10, 11, 10, 11]
+    assert [record.value for record in topic.read(key="a", start=start, until=until)] == [10, 11, 10]
+    assert [record.value for record in topic.read(key="a", start=until)] == [12, 13]
+    assert [record.value for record in topic.read(start=1, until=start)] == [8, 7]
+
+
+@only("file", *SERVERS)
+def test_a_period_of_an_indexed_key_has_its_records_in_any_order(store: kafkalite.Store) -> None:
+    topic = store.topic("t", key=str, value=int, key_index=True)
+    for second in [9, 10, 12, 8, 11]:
+        topic.append(second, key="a", timestamp_ms=second * 1000)
+    start = datetime.fromtimestamp(10, UTC)
+
+    assert [record.value for record in topic.read(key="a", start=start)] == [10, 12, 11]
+    assert [record.value for record in topic.read(key="a", start=start, until=start + timedelta(seconds=2))] == [10, 11]
+
+
+def test_records_outside_a_period_are_not_deserialized(store: kafkalite.Store) -> None:
+    store.topic("t").append_many([b'{"id": 1}', b"broken", b'{"id": 2}'], timestamps_ms=[1000, 9000, 1000])
+
+    records = store.topic("t", value=Order).read(until=datetime.fromtimestamp(2, UTC))
+
+    assert [record.value for record in records] == [Order(1), Order(2)]
+
+
+def test_a_follower_gets_every_record_after_its_start(store: kafkalite.Store) -> None:
+    topic = store.topic("t", value=int)
+    topic.append_many([1, 5, 2], timestamps_ms=[1000, 5000, 2000])
+
+    records = topic.read(start=datetime.fromtimestamp(5, UTC), until=None)
+
+    assert [next(records).value, next(records).value] == [5, 2]
 
 
 def test_positions_are_checked(store: kafkalite.Store) -> None:

@@ -58,7 +58,7 @@ def test_values_in_avro_have_columns(store: kafkalite.Store, client: SchemaRegis
     assert rows[:3] == [("tea", 3, None, None), ("pot", None, noon, None), ("cup", None, None, None)]
     assert "schema 99" in rows[3]["_error"]
     assert len(rows) == 4  # without the tombstone
-    assert [row["item"] for row in orders.to_arrow().read_all().to_pylist()] == ["tea", "pot", "cup", None, None]
+    assert orders.to_arrow(keep_invalid=True).read_all()["item"].to_pylist() == ["tea", "pot", "cup", None, None]
 
 
 def test_schemas_may_refer_to_others_and_be_json(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
@@ -174,12 +174,12 @@ def test_an_unknown_schema_is_an_error_that_names_the_record(store: kafkalite.St
         assert list(store.sql(f"SELECT sum(n) FROM orders WHERE {condition}")) == [(1,)]
 
 
-def test_a_time_beyond_the_year_9999_is_a_warning(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
+def test_a_time_beyond_the_year_9999_is_invalid(store: kafkalite.Store, client: SchemaRegistryClient) -> None:
     schema = json.loads(order(("n", "int"), ("until", {"type": "long", "logicalType": "timestamp-millis"})))
     store.topic("orders").append(registered(client, "orders-value", schema, {"n": 1, "until": 2**63 - 1}))
-    result = store.sql("SELECT sum(n), max(until) FROM orders")
-    assert list(result) == [(1, None)]
-    assert "'until' cannot be decoded" in str(result.warnings)
+    with pytest.raises(QueryError, match="'until' cannot be decoded"):
+        list(store.sql("SELECT sum(n), max(until) FROM orders"))
+    assert list(store.sql("SELECT sum(n), max(until), count(_error) FROM orders")) == [(1, None, 1)]
 
 
 def test_the_console_shows_them_as_json(store: kafkalite.Store, client: SchemaRegistryClient) -> None:

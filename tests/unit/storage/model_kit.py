@@ -188,9 +188,9 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data(), stamp=stamps)
     def read_from_a_time(self, data: st.DataObject, stamp: int) -> None:
         topic, partition, log = self._some(data)
-        first = next((offset for offset, row in enumerate(log) if row[2] >= stamp), len(log))
+        offsets = [offset for offset, row in enumerate(log) if row[2] >= stamp]
         records = topic.read(partition, start=datetime.fromtimestamp(stamp / 1000, UTC))
-        assert [record.offset for record in records] == list(range(first, len(log)))
+        assert [record.offset for record in records] == offsets
 
     # What comes between
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 import kafkalite
-from kafkalite.errors import UnsupportedError
+from kafkalite.errors import QueryError, UnsupportedError
 
 pytest.importorskip("pyarrow")
 
@@ -133,7 +133,7 @@ def test_columns_hold_records_that_the_sample_misses(store: kafkalite.Store) -> 
     raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
     raw.append_many([b'{"id": "x", "late": 1}', b"{broken", None, b"5", b'{"id": 99999999999999999999}'])
     raw.append_many([b'{"id": 1, "name": "tea"}'] * 600)
-    exported = rows(raw, start=600, until=605)
+    exported = rows(raw, start=600, until=605, keep_invalid=True)
     assert [(row["id"], row["late"], row["_error"] is not None) for row in exported] == [
         ("x", 1, False), (None, None, True), (None, None, False), (None, None, True), ("9" * 20, None, False),
     ]  # fmt: skip
@@ -142,7 +142,7 @@ def test_columns_hold_records_that_the_sample_misses(store: kafkalite.Store) -> 
 def test_a_later_record_that_does_not_fit_a_stream_has_an_error(store: kafkalite.Store) -> None:
     topic = store.topic("orders", value=kafkalite.JSON)
     topic.append({"id": 1, "note": None})
-    stream = topic.to_arrow(until=None)
+    stream = topic.to_arrow(until=None, keep_invalid=True)
     stream.read_next_batch()
     topic.append_many([{"id": 2.5, "note": 1}, {"id": 3, "late": 1}, {"id": 2**60}])
     rows = stream.read_next_batch().to_pylist()
@@ -150,6 +150,24 @@ def test_a_later_record_that_does_not_fit_a_stream_has_an_error(store: kafkalite
     assert re.search(r"'id' is 2\.5, .*BIGINT", rows[0]["_error"])
     assert re.search(r"'late' .*no column", rows[1]["_error"])
     assert rows[2]["_error"] is None
+
+
+def test_an_invalid_record_fails_the_stream(store: kafkalite.Store) -> None:
+    topic = store.topic("orders")
+    topic.append_many([b'{"id": 1}', b'{"id": 2'])
+
+    with pytest.raises(QueryError, match=r"partition 0, offset 1: .*keep_invalid=True"):
+        rows(topic)
+
+
+def test_a_period_has_its_records_in_any_order(store: kafkalite.Store) -> None:
+    topic = store.topic("readings", value=kafkalite.JSON)
+    topic.append_many([{"n": 1}, {"n": 2}, {"old": 3}, {"n": 4}], timestamps_ms=[2000, 9000, 1000, 2500])
+    start = dt.datetime.fromtimestamp(2, dt.UTC)
+
+    exported = rows(topic, start=start, until=start + dt.timedelta(seconds=1))
+
+    assert [row["n"] for row in exported] == [1, 4]
 
 
 def test_different_keys_have_different_text() -> None:
@@ -165,7 +183,7 @@ def test_hostile_records_are_shown(store: kafkalite.Store) -> None:
         b'{"a\\u0000": 1, "b": 1}', key=b"\xff", headers=[("h", b"1"), ("h", b"\xfe"), ("n", None)], timestamp_ms=2**62
     )
     topic.append(b"[" * 100_000)
-    first, second = rows(topic)
+    first, second = rows(topic, keep_invalid=True)
     assert first["_key"] == "\\xff"
     assert dict(first["_headers"]) == {"h": "\\xfe", "n": None}
     assert first["_timestamp"].year == 9999

@@ -45,6 +45,15 @@ def test_start_and_end_positions(run: Run, orders: Path, options: tuple[str, ...
     assert sorted(result.stdout.split()) == list(values)
 
 
+def test_a_period_has_its_records_in_any_order(run: Run, path: Path) -> None:
+    with kafkalite.connect(path) as store:
+        store.topic("t").append_many([b"a", b"b", b"c", b"d"], timestamps_ms=[2000, 9000, 1000, 3000])
+
+    result = run("consume", path, "t", "-o", "@2", "--until", "@4")
+
+    assert result.stdout == "a\nd\n"
+
+
 def test_several_topics_come_in_turn_each_once(run: Run, orders: Path) -> None:
     with kafkalite.connect(orders) as store:
         store.topic("other").append(b"x")

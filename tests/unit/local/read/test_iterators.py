@@ -83,18 +83,20 @@ def _position(choose: random.Random, log: Log) -> Any:
 
 
 def _expected(log: Log, position: Any, *, is_start: bool) -> dict[int, int]:
-    """The offset that a position means, of each partition that it speaks of."""
+    """The offset that a position means, of each partition that it speaks of. A time excludes no offset."""
     if isinstance(position, Mapping):
         return dict(position)
     if position == "earliest":
         return dict.fromkeys(log, 0)
-    if position in ("latest", "end"):
+    if position in ("latest", "end") or not is_start:
         return {partition: len(records) for partition, records in log.items()}
-    milliseconds = (position - at(0)) / timedelta(milliseconds=1)
-    return {
-        partition: next((offset for offset, stamp in records if stamp >= milliseconds), len(records))
-        for partition, records in log.items()
-    }
+    return dict.fromkeys(log, 0)
+
+
+def _is_in_period(stamp: int, start: Any, until: Any) -> bool:
+    if isinstance(start, datetime) and at(stamp) < start:
+        return False
+    return not isinstance(until, datetime) or at(stamp) < until
 
 
 def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store, seed: int) -> None:
@@ -106,7 +108,10 @@ def test_every_form_of_start_and_until_gives_what_brute_force_gives(store: Store
         starts = dict.fromkeys(_expected(log, until, is_start=False), 0) | _expected(log, start, is_start=True)
         ends = _expected(log, "end", is_start=False) | _expected(log, until, is_start=False)
         expected = {
-            (partition, offset) for partition, first in starts.items() for offset in range(first, ends[partition])
+            (partition, offset)
+            for partition, first in starts.items()
+            for offset, stamp in log[partition][first : ends[partition]]
+            if _is_in_period(stamp, start, until)
         }
 
         positions = [(record.partition, record.offset) for record in topic.read(start=start, until=until)]
