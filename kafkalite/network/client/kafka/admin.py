@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any, Final, Literal, NoReturn, get_args
 
-from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 from confluent_kafka import admin as kafka
 
 from kafkalite import config, model
@@ -29,6 +29,10 @@ from kafkalite.network.client.failure import failure, unsupported
 from kafkalite.network.client.kafka.cluster import KafkaCluster, config_changes
 from kafkalite.network.client.kafka.reader import PartitionKey
 from kafkalite.network.client.kafka.topics import known_settings
+from kafkalite.network.protocol.apis.describe_user_scram_credentials import (
+    DESCRIBE_USER_SCRAM_CREDENTIALS,
+    DescribeUserScramCredentialsRequest,
+)
 from kafkalite.reports import CompactReport
 from kafkalite.stats import DiskUsage, PartitionStats, Stats
 from kafkalite.system.clock import Deadline
@@ -224,10 +228,18 @@ class KafkaAdmin:
     def users(self) -> list[str]:
         return sorted(self._credentials())
 
-    def _credentials(self) -> dict[str, Any]:
-        admin = self._cluster.admin  # The client must stay alive until the response arrives.
-        future: Any = admin.describe_user_scram_credentials()
-        return dict(self._cluster.outcome(future, "listing users"))
+    def _credentials(self) -> dict[str, list[kafka.ScramMechanism]]:
+        """Return each user's mechanisms. confluent-kafka's own call crashes the process if the broker refuses it."""
+        request = DescribeUserScramCredentialsRequest(users=None)
+        response = self._connection.call_any(DESCRIBE_USER_SCRAM_CREDENTIALS, request, version=0)
+        for outcome in (response, *response.results):
+            if outcome.error_code:
+                error = KafkaError(outcome.error_code, outcome.error_message or KafkaError(outcome.error_code).str())
+                raise failure(error, f"{self._cluster.name}: listing users")
+        return {
+            result.user: [kafka.ScramMechanism(info.mechanism) for info in result.credential_infos]
+            for result in response.results
+        }
 
     def add_user(self, name: str, password: str) -> None:
         infos = [kafka.ScramCredentialInfo(mechanism, ITERATIONS) for mechanism in SCRAM_MECHANISMS]
@@ -235,10 +247,9 @@ class KafkaAdmin:
         self._cluster.await_change(lambda: name in self._credentials(), f"user {name!r}")
 
     def delete_user(self, name: str) -> None:
-        credentials = self._credentials().get(name)
-        if credentials is None:
+        mechanisms = self._credentials().get(name)
+        if mechanisms is None:
             raise ConfigError(f"there is no user {name!r} in {self._cluster.name}: store.admin.users() lists the names")
-        mechanisms = [info.mechanism for info in credentials.scram_credential_infos]
         self._alter_user(name, [kafka.UserScramCredentialDeletion(name, mechanism) for mechanism in mechanisms])
         self._cluster.await_change(lambda: name not in self._credentials(), f"user {name!r}")
 
