@@ -25,7 +25,8 @@ def compact(store: str, *, purge: bool, as_json: bool) -> None:
     "freed" is how much smaller the store has become on disk, as `du` shows it.
 
     A purge is complete if the exit status is 0: no removed value or header is left in any file of the store.
-    It says how many erased keys remain until `kafkalite vacuum`.
+    It says how many erased keys remain until `kafkalite vacuum`. It removes expired tombstones even if a group has not
+    read them, and names those groups.
     """
     bytes_before = disk_report.total_bytes(store)
     with open_store(store, write=True) as opened, progress_callback(f"compacting {store}", "items") as on_progress:

@@ -59,7 +59,8 @@ def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> d
     "--name",
     default="",
     help="A name for this mirror, which must stay the same in every run. If several sources are copies of the same "
-    "store, give each of their mirrors a different name. A mirror with a name copies no group offsets.",
+    "store, give each of their mirrors a different name. A mirror with a name copies no group offsets, and shows in "
+    "FROM as the group kafkalite-mirror-NAME, for which delete_finished and tombstones wait.",
 )
 @click.option(
     "--sync-settings", is_flag=True, help="Also change the settings and partition counts of topics that exist in TO."
@@ -85,9 +86,9 @@ def mirror(source: str, target: str, *, once: bool, topics: tuple[str, ...], **o
 
     FROM and TO are a file, a directory, or a cluster: kafka://HOST:PORT.
 
-    Consumer groups resume in TO where they are in FROM, and so do share groups between kafkalite stores. A topic that
-    the mirror creates gets the settings that it has in FROM. Several sources can write into one topic. Applications may
-    use both stores.
+    Consumer groups resume in TO where they are in FROM, and so do share groups between kafkalite stores. A group that
+    TO uses itself is never moved. A topic that the mirror creates gets the settings that it has in FROM. Several
+    sources can write into one topic. Applications may use both stores.
 
     Scheduled records, users and ACLs are not copied. The command reports them.
 
