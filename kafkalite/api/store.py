@@ -717,6 +717,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             purge: Also erase all removed records from the store's files, on all replicas. This reads the whole store,
                 and rewrites the segments that hold such records. Afterward no removed value or header is in any of
                 these files, unless the result has `problems`. Its `notes` say which keys remain until a `vacuum`.
+                A purge removes expired tombstones even if a group has not read them, and `notes` names those groups.
             progress: Called in this thread as `progress(done, total)`, counted in partitions, and then for a
                 purge in segments. If it raises, cleaning stops. It is not called on a `kafka://` connection.
 
