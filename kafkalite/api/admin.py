@@ -55,6 +55,8 @@ class Admin(metaclass=AnswersHabits):
     def add_user(self, name: str, password: str) -> None:
         """Add a user, or change an existing user's password (KIP-554).
 
+        The first user makes the store's files unreadable to anyone but their owner and group, as `chmod o=` does.
+
         Args:
             name: The user name.
             password: The password. Only SCRAM credentials derived from it are stored.
@@ -62,6 +64,7 @@ class Admin(metaclass=AnswersHabits):
         Raises:
             ConfigError: The name or password is invalid.
             InvalidRequestError: This would be a server's first user, and lock out this connection. Add it on the file.
+            StorePermissionError: This would be the first user of another owner's store, which everyone can read.
         """
         from kafkalite.backend.credentials import check_password, check_user_name
 

@@ -44,6 +44,7 @@ from kafkalite.runtime.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
 from kafkalite.system import lifecycle
+from kafkalite.system.access import FileAccess
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
 
@@ -841,6 +842,11 @@ def engine_of(store: Store, operation: str = "this operation") -> Engine:
 def remote_access_of(store: Store) -> RemoteAccess | None:
     """Return the users and ACLs of a server; None for a local store. Raises `UnsupportedError` for Apache Kafka."""
     return store._backend.admin.remote_access()
+
+
+def file_access_of(store: Store) -> FileAccess | None:
+    """Return the permissions of a store's files; None for `":memory:"` and `kafka://`."""
+    return store._backend.file_access()
 
 
 def check_writable(store: Store) -> None:

@@ -19,6 +19,7 @@ from kafkalite.network.server.http.gate import gate_of
 from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.network.server.security.authorizer import ClientIdentity
 from kafkalite.network.server.security.tls import server_tls
+from kafkalite.network.server.server import refuse_private
 from kafkalite.registry.api import Outcome, Request, look_up_schema, register, route
 from kafkalite.registry.api_error import FORBIDDEN, SCHEMA_TOO_LARGE, STORE_FAILED, ApiError
 from kafkalite.registry.schema import parse_json
@@ -41,7 +42,7 @@ class Registry:
         port: The port to listen on. 0 picks a free one.
         tls_cert: The path of a PEM certificate chain, which enables HTTPS.
         tls_key: The path of the certificate's private key.
-        insecure: Allow remote clients without users and TLS, as in `kafkalite.serve`.
+        insecure: Allow remote clients without users and TLS, or a private store without users, as in `kafkalite.serve`.
         super_users: The users that ACLs do not restrict, as in `kafkalite.serve` (Kafka's `super.users`).
 
     Attributes:
@@ -49,7 +50,7 @@ class Registry:
         port: The port that it listens on, also if 0 was passed.
 
     Raises:
-        ConfigError: The address or the TLS settings are invalid or unsafe.
+        ConfigError: The address or the TLS settings are invalid or unsafe, or the store is private and has no users.
         OSError: The address is in use.
         StorePermissionError: The connection's user may not describe the cluster, or use `_schemas`.
         UnsupportedError: The store is an Apache Kafka cluster.
@@ -74,6 +75,9 @@ class Registry:
                 f"the schema registry needs conditional appends, which the Kafka cluster at {store.location} lacks: "
                 "use a kafkalite store or server, or that cluster's own registry"
             )
+
+        if not insecure and not gate.requires_login():
+            refuse_private(store)
 
         schemas = SchemaLog(store)
         self._server = _Server((host, port), _Handler, HttpAccess(tls, insecure, gate))

@@ -15,6 +15,7 @@ _DEFAULT_DIRECTORY_BITS: Final = 0o055
 
 user_name = native.user_name
 how_to_grant = native.how_to_grant
+deny_others = native.deny_others
 
 
 def missing_permissions(need: RequiredPermission) -> RequiredPermission:
@@ -44,6 +45,16 @@ def apply_to_directory(path: Path, access: FileAccess) -> None:
 def is_readable_by_all(access: FileAccess) -> bool:
     """Return whether this access keeps nobody from reading."""
     return bool(access.mode & stat.S_IRGRP and access.mode & stat.S_IROTH)
+
+
+def is_owner_only(access: FileAccess) -> bool:
+    """Return whether this access lets only the owner read."""
+    return not access.mode & (stat.S_IRGRP | stat.S_IROTH)
+
+
+def cannot_deny_others(access: FileAccess) -> bool:
+    """Return whether this access lets others read, and only another user may change that."""
+    return bool(access.mode & stat.S_IROTH) and native.user_id() not in (ROOT_UID, access.uid)
 
 
 def is_foreign(path: Path, access: FileAccess) -> bool:

@@ -149,6 +149,9 @@ class Platform(Protocol):
     def grant_all(self, path: Path, access: FileAccess, /) -> None:
         """Apply `grant` to a file or a directory tree. Follow no link: another user may control the directory."""
 
+    def deny_others(self, path: Path, /, *, is_recursive: bool) -> None:
+        """Remove the permissions of others, as `chmod o=` does, as far as permitted. Follow no link."""
+
     # Locks of `count` bytes, which belong to the open file and end with the process
 
     def lock_call(self, fd: int, byte: int, /, *, exclusive: bool = True, count: int = 1) -> Callable[[], object]:

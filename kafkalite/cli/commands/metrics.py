@@ -33,7 +33,8 @@ SLEEP_SECONDS: Final = 86400
     "--tls-cert", type=NonEmptyPath(), metavar="FILE", help="Enable TLS with the certificate in this PEM file."
 )
 @click.option("--tls-key", type=NonEmptyPath(), metavar="FILE", help="The private key, if it is in a separate file.")
-def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: str | None) -> None:
+@click.option("--insecure", is_flag=True, help="Serve a store without users even if only its owner may read it.")
+def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: str | None, insecure: bool) -> None:
     """Serve the metrics of a store to Prometheus, until Ctrl-C.
 
     They have the names that kafka_exporter and the JMX exporter use for Kafka. Each scrape reads the store. Other
@@ -52,7 +53,7 @@ def metrics(store: str, *, host: str, port: int, tls_cert: str | None, tls_key: 
         registry = CollectorRegistry()
         registry.register(StoreCollector(opened))
         try:
-            server = serve_metrics(opened, registry, (host, port), tls_cert, tls_key)
+            server = serve_metrics(opened, registry, (host, port), tls_cert, tls_key, insecure=insecure)
         except OSError as error:
             raise CommandFailedError(f"cannot listen on {host}:{port}: {error}; choose another --port") from error
         with closing(server):

@@ -87,7 +87,8 @@ class SecurityOptions(TypedDict):
 @click.option(
     "--insecure",
     is_flag=True,
-    help="Allow remote clients without TLS or users. Without users, anyone may read and write everything.",
+    help="Allow remote clients without TLS or users, and a private store without users. Without users, anyone who "
+    "can connect may read and write everything.",
 )
 @click.option(
     "--registry-port",
@@ -123,7 +124,7 @@ def serve(
     Whatever is not served is null, as `bootstrap` and `path` are if STORE is a kafka:// URL.
 
     If the store has users, clients log in with SASL: see `kafkalite user`, and `kafkalite acl` for what each may do.
-    Listening on a non-loopback address requires users and TLS.
+    Listening on a non-loopback address requires users and TLS. A store that only its owner may read requires users.
 
     STORE may also be the kafka://HOST:PORT of a kafkalite server or replicated store. The command then starts no
     broker, and runs only the schema registry (--registry-port) and the persistent queries (--sql).
@@ -146,10 +147,12 @@ def serve(
 
     with monitoring(host, http_port, tls, state, settings) as metrics_url, contextlib.ExitStack() as stack:
         access = SecurityOptions(tls_cert=tls_cert, tls_key=tls_key, insecure=insecure)
+        temporary = None
         if not is_url(store):
             store_settings, server_settings = _split_settings(store, settings)
             served = stack.enter_context(kafkalite.connect(store, config=store_settings))
             if store == MEMORY:
+                temporary = served
                 store = served.location
             server = kafkalite.Server(
                 served, host, port, server_settings, tls, insecure=insecure, on_start=watch.attach
@@ -165,7 +168,8 @@ def serve(
                 stack.callback(server.close)
 
         if registry_port is not None:
-            opened = stack.enter_context(connect(store))
+            # Opened by its path, a temporary store would count as one that its owner has made private.
+            opened = stack.enter_context(connect(store)) if temporary is None else temporary
             registry = stack.enter_context(start_registry(opened, host, registry_port, access, settings))
             output.print_message(f"the schema registry is at {registry.url}")
             ready["registry"] = registry.url

@@ -32,7 +32,7 @@ def add(store: str, name: str) -> None:
     """Add a user, or change a user's password. Creates the store if it is missing.
 
     Uses KAFKALITE_PASSWORD if it is set. Otherwise it prompts for the password or, without a terminal, reads the first
-    line of standard input.
+    line of standard input. The first user makes the store's files unreadable to anyone but their owner and group.
     """
     with connect(store) as opened:
         is_new = name not in opened.admin.users()

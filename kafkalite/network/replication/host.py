@@ -57,7 +57,7 @@ from kafkalite.network.replication.versions import own_versions
 from kafkalite.network.server.cluster_metadata import Brokers, ForwardedRequest, Replication
 from kafkalite.network.server.http.server_watch import ServerWatch
 from kafkalite.network.server.monitoring import BrokerState
-from kafkalite.network.server.server import Server
+from kafkalite.network.server.server import Server, refuse_private
 from kafkalite.runtime.log import WARNING, Outage, log, rarely
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage.journal import superblock
@@ -453,6 +453,8 @@ class Host:
                 f"the first start, with `kafkalite user add {self.path} NAME`, or allow unrestricted access with "
                 "--insecure"
             )
+        if not self._is_insecure and not store.admin.users():
+            refuse_private(store)
         engine.set_replica(new_replica_id(), 0)
 
     # Without a store

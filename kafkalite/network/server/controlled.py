@@ -257,7 +257,7 @@ class ControlledServer:
         """
         if self._server is None:
             self._server = Server(
-                self._store, self.host, self.port, self._settings, None, insecure=False, on_start=self._attach
+                self._store, self.host, self.port, self._settings, None, insecure=True, on_start=self._attach
             )
             self.port = self._server.port
             self.bootstrap = self._server.bootstrap

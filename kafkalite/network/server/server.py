@@ -16,7 +16,7 @@ from typing import Any, Final, Self, Unpack
 
 from kafkalite import config as settings_table
 from kafkalite.api.connect import connect
-from kafkalite.api.store import Store, check_writable, close_with, engine_of
+from kafkalite.api.store import Store, check_writable, close_with, engine_of, file_access_of
 from kafkalite.config import ConfigMapping, ServerSettings
 from kafkalite.errors import ConfigError, StoreBusyError, noted_on
 from kafkalite.formats.records.checksum import crc32c
@@ -31,7 +31,7 @@ from kafkalite.runtime.log import limiting
 from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import descriptors, lifecycle, processes
+from kafkalite.system import descriptors, lifecycle, permissions, processes
 from kafkalite.system.loop import event_loop
 from kafkalite.system.loop.threads import call_in_loop
 from kafkalite.system.network import host_and_port
@@ -68,7 +68,8 @@ def serve(
         tls_cert: A PEM file with the server's certificate, followed by its intermediate certificates. Enables TLS.
             New connections get a renewed certificate as soon as this file and the key are valid together.
         tls_key: A PEM file with the private key, unless it is in `tls_cert`.
-        insecure: Whether to accept connections from other machines without users or TLS.
+        insecure: Whether to accept connections from other machines without users or TLS, and to serve a store without
+            users that only its owner may read.
         config: Settings by their dotted Kafka names, as an alternative to `**settings`.
         **settings: Server settings, such as `advertised_listeners`, `auto_create_topics_enable`, `num_partitions` and
             `super_users`. See "Server settings" in the settings reference.
@@ -78,7 +79,7 @@ def serve(
 
     Raises:
         StoreBusyError: Another server is already serving the store.
-        ConfigError: A setting is invalid, or `host` requires users and TLS.
+        ConfigError: A setting is invalid, `host` requires users and TLS, or the store is private and has no users.
         OSError: The address is in use.
         UnsupportedError: The `wire` extra is missing, or the store is a `kafka://` connection.
         KafkaliteError: The store cannot be opened; see `connect`.
@@ -135,7 +136,11 @@ class Server:
         self._cluster = cluster
         self._on_start = on_start
 
-        listening = listen(host, port, has_tls=tls is not None, has_users=bool(store.admin.users()), insecure=insecure)
+        has_users = bool(store.admin.users())
+        # A host checks the store before it first replicates it. A follower's copy may be private even if that is not.
+        if not has_users and not insecure and cluster is None:
+            refuse_private(store)
+        listening = listen(host, port, has_tls=tls is not None, has_users=has_users, insecure=insecure)
         self.host, self.port = listening.getsockname()[:2]
         started: Future[None] = Future()
         self._thread = threading.Thread(
@@ -237,6 +242,17 @@ class Server:
         if not self._is_closed:
             self._is_closed = True
             self._listener.abandon()
+
+
+def refuse_private(store: Store) -> None:
+    """Raise `ConfigError` if only its owner may read a store. For a port that would ask for no login."""
+    access = file_access_of(store)
+    if access is not None and permissions.is_owner_only(access):
+        path = store.location
+        raise ConfigError(
+            f"only its owner may read {path}, but it has no users, so everyone on this machine could read it through "
+            f"the server: require a login with `kafkalite user add {path} NAME`, or pass insecure=True (--insecure)"
+        )
 
 
 def listen(host: str, port: int, *, has_tls: bool, has_users: bool, insecure: bool) -> socket.socket:

@@ -4,13 +4,15 @@ The store keeps no password. As in Kafka, each SCRAM mechanism (RFC 5802) has a 
 two keys that are derived from the password. With them a server can check a password, but a client cannot log in with
 them. Kafka and its clients do not normalize passwords (SASLprep), so this module does not.
 
+The keys still allow guessing passwords offline, so the first user makes the store's files unreadable to others.
+
 A user also has an id, which is the catalog version when it was added. A new password keeps the id, but a user that is
 deleted and added again gets another one. So a server can tell whether the user of a connection still exists.
 """
 
 import hashlib
 import hmac
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -19,12 +21,12 @@ import msgpack
 
 from kafkalite.backend.credentials import ITERATIONS, MECHANISMS, USER_NAME, check_password, check_user_name
 from kafkalite.backend.operation import Append, Priority
-from kafkalite.errors import AuthenticationError, ConfigError
+from kafkalite.errors import AuthenticationError, ConfigError, StorePermissionError
 from kafkalite.storage import catalog
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import disk
+from kafkalite.system import disk, permissions
 
 SALT_SIZE: Final = 24
 NO_USER_ID: Final = -1
@@ -112,6 +114,7 @@ def change_user(
 
     With `changes=None`, delete them all. Raises `ConfigError` for a missing credential that is to be deleted, and
     `AuthenticationError` if the `requester` no longer exists: a request that was in flight must not add it again.
+    Raises `StorePermissionError` for the first user of a store that this process cannot make private.
     """
 
     def decide(snapshot: Snapshot) -> list[Append]:
@@ -130,6 +133,9 @@ def change_user(
         if not new_credentials:
             return catalog.appends_of([(("user", name), None), (("user_id", name), None)])
 
+        if not first_credentials(snapshot, 1):
+            _make_private(engine)
+
         facts: list[catalog.Fact] = [(("user", name), new_credentials)]
         if not old_credentials:
             # The catalog version grows with each change, so no deleted user of this name had the same id.
@@ -138,6 +144,23 @@ def change_user(
 
     # The engine calls `decide` under the write lock, and commits its records. FREEING works even in a full store.
     engine.decide(decide, priority=Priority.FREEING)
+
+
+def _make_private(engine: Engine) -> None:
+    """Keep others from reading the store, before it gets credentials. Raises `StorePermissionError`."""
+    place = engine.current_location()
+    if permissions.cannot_deny_others(place.access()):
+        raise StorePermissionError(
+            f"everyone on this machine could read the credentials in {place.path}, and only its owner can change that: "
+            f"add the first user as that owner, or have them run `chmod -R o= {place.path}`"
+        )
+    place.deny_others()
+
+
+def adds_first_user(transaction: lmdb.Transaction, rows: Iterable[tuple[bytes, bytes | None]]) -> bool:
+    """Return whether these rows of the catalog, which the index does not have yet, add the store's first user."""
+    sets_user = any(key.startswith(_USERS) and value is not None for key, value in rows)
+    return sets_user and next(index.rows(transaction, _USERS), None) is None
 
 
 def user_names(engine: Engine) -> list[str]:

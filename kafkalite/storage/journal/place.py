@@ -225,6 +225,14 @@ class Place(NamedTuple):
         for path in self._paths_to_correct(access):
             permissions.apply_access(path, access)  # For a directory, this includes everything in it.
 
+    def deny_others(self) -> None:
+        """Do a `chmod o=` on the store and its index, as far as this user is allowed to. The store may be open."""
+        # The superblock's file comes first, because new files get their permissions from it.
+        permissions.deny_others(self.file, is_recursive=False)
+        permissions.deny_others(self.index_directory, is_recursive=False)
+        for path in self._paths_to_correct(self.access()):
+            permissions.deny_others(path, is_recursive=True)
+
     def _paths_to_correct(self, access: FileAccess) -> list[Path]:
         if not self.is_directory:
             return [self.index_directory]

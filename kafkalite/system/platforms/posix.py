@@ -271,6 +271,31 @@ def grant_all(path: Path, access: FileAccess, directory: int | None = None) -> N
             os.close(fd)
 
 
+def deny_others(path: Path, directory: int | None = None, *, is_recursive: bool) -> None:
+    """Remove the permissions of others, as `chmod o=` does, as far as permitted. Follow no link.
+
+    This opens only directories. Closing a descriptor of LMDB's lock file would release this process's locks in it.
+    """
+    with interrupts.suppress(OSError):  # The file may be gone, or belong to another user.
+        status = os.stat(path, dir_fd=directory, follow_symlinks=False)
+        if is_recursive and stat.S_ISDIR(status.st_mode):
+            fd = open_file(path, os.O_RDONLY | os.O_DIRECTORY, 0, directory)
+            try:
+                for name in os.listdir(fd):  # noqa: PTH208  (a Path has no descriptor)
+                    deny_others(Path(name), fd, is_recursive=True)
+            finally:
+                os.close(fd)
+
+        if status.st_mode & stat.S_IRWXO and not stat.S_ISLNK(status.st_mode):
+            mode = stat.S_IMODE(status.st_mode) & ~stat.S_IRWXO
+            try:
+                os.chmod(path, mode, dir_fd=directory, follow_symlinks=False)
+            except NotImplementedError, ValueError:
+                # glibc before 2.32 can change a mode only through a link, or through a descriptor of the file.
+                if directory is None:
+                    path.chmod(mode)
+
+
 def _needs_grant(status: os.stat_result, access: FileAccess) -> bool:
     """Return whether this is a regular file or a named pipe that lacks this access, and is safe to change."""
     if not stat.S_ISREG(status.st_mode) and not stat.S_ISFIFO(status.st_mode):

@@ -547,6 +547,10 @@ def grant_all(_path: Path, _access: FileAccess) -> None:
     pass
 
 
+def deny_others(_path: Path, *, is_recursive: bool) -> None:
+    pass
+
+
 # Locks. Nothing reads or writes the locked bytes, which Windows would refuse.
 
 

@@ -18,6 +18,7 @@ from kafkalite.network.server.http.gate import gate_of
 from kafkalite.network.server.http.http_server import Handler, HttpAccess, HttpError, HttpServer, Response
 from kafkalite.network.server.security.authorizer import ClientIdentity
 from kafkalite.network.server.security.tls import StrPath, server_tls
+from kafkalite.network.server.server import refuse_private
 
 
 def serve_metrics(
@@ -26,10 +27,14 @@ def serve_metrics(
     address: tuple[str, int],
     tls_cert: StrPath | None = None,
     tls_key: StrPath | None = None,
+    *,
+    insecure: bool = False,
 ) -> HttpServer:
     """Serve the metrics in `registry` to the users of a store. Raises `ConfigError`, `OSError`."""
     tls = None if tls_cert is None else server_tls(tls_cert, tls_key)
     gate = gate_of(store)
+    if gate is not None and not insecure and not gate.requires_login():
+        refuse_private(store)
     server = _MetricsServer(address, MetricsHandler, HttpAccess(tls, insecure=True, gate=gate))
     if gate is None and not ip_address(server.host).is_loopback:
         server.close()

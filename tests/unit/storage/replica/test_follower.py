@@ -1,6 +1,7 @@
 """Follower replicas of a store. Function calls replace the network connection to the leader."""
 
 import itertools
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -358,3 +359,17 @@ def test_a_reader_of_a_follower_notices_that_compaction_has_overtaken_it(copies:
     leader.compact()
 
     assert [record.value for record in records] == [b"new"]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes")
+def test_the_first_user_makes_the_follower_private_too(copies: list[Store]) -> None:
+    first, second = copies
+    Leader(engine_of(first), 1, FollowerJournal(engine_of(second)))
+    place = engine_of(second).place
+    place.path.chmod(0o755)
+    place.file.chmod(0o644)
+
+    first.admin.add_user("alice", "secret")
+
+    assert second.admin.users() == ["alice"]
+    assert place.access().mode == 0o640
