@@ -269,8 +269,8 @@ class CompactReport(NamedTuple):
             that a backup or a check still needs. A purge is complete only if there are none.
         expired: The number of records removed by retention or `delete_finished`.
         merged: The number of small batches that were merged into larger ones.
-        notes: After a purge, how many erased keys remain on disk, and how `vacuum` removes them. A purge erases only
-            values and headers, so these are not `problems`.
+        notes: After a purge, where erased keys may remain on disk, and how `vacuum` removes them. Only those in
+            tombstones are counted. A purge erases only values and headers, so these are not `problems`.
     """
 
     superseded: int = 0

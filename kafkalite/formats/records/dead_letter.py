@@ -8,12 +8,19 @@ from kafkalite.errors import ConfigError, DeserializationError, text_of
 
 HEADER_PREFIX: Final = "_dlq.errors."
 """The prefix of a dead letter's headers, after KIP-1191: topic, partition, offset, group, delivery.count, message."""
+AUTOMATIC_SUFFIX: Final = ".dead-letters"
+"""A job queue that names no dead letter topic gets an automatic one, whose name is the group id and this."""
 MAX_MESSAGE_LENGTH: Final = 4096
 MAX_TRACEBACK_BYTES: Final = 8192
 """A longer traceback loses its middle."""
 _SEPARATOR: Final = "\0traceback\0"
 MAX_ADDED_BYTES: Final = 64 * 1024
 """More than `letter_headers` can add to a record."""
+
+
+def is_automatic(topic_name: str) -> bool:
+    """Return whether this is the name of an automatic dead letter topic, from which `delete_key` removes letters."""
+    return topic_name.endswith(AUTOMATIC_SUFFIX)
 
 
 def check_target(name: str, settings: Mapping[str, Any], sources: Mapping[str, Mapping[str, Any]]) -> None:
@@ -99,6 +106,11 @@ def parse_headers(
         fields.get("message"),
         fields.get("traceback"),
     )
+
+
+def source_topics(headers: Iterable[tuple[str, bytes | None]]) -> set[bytes]:
+    """Return the encoded names of the topics that a letter has come from, one for each of its sets of headers."""
+    return {value for name, value in headers if name == HEADER_PREFIX + "topic" and value}
 
 
 def _text(value: bytes | None) -> str | None:

@@ -43,7 +43,7 @@ from functools import partial
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.operation import NO_RECORD, Append, Priority
 from kafkalite.backend.partition_order import initial_order
 from kafkalite.backend.protocols import MAX_DELIVERY_COUNT, Acknowledgement, AcknowledgeType
 from kafkalite.backend.topic_state import TopicState
@@ -56,6 +56,7 @@ from kafkalite.formats.codec.group_records import (
     ShareGroupMetadata,
 )
 from kafkalite.formats.codec.internal_records import ShareSnapshot, StateBatch
+from kafkalite.formats.records.batch import opened
 from kafkalite.local.read import log_reader
 from kafkalite.local.share_groups import membership, retries
 from kafkalite.local.share_groups.membership import EMBEDDED, Client
@@ -756,7 +757,7 @@ class ShareState:
         for first, last, letters in step.letters.get(key, ()):
             if any(span.first <= first and last <= span.last for span in partition.archiving()):
                 outputs += partition.step(Archive([(first, last)]), now_ms)
-                appends += letters
+                appends += [letter for letter in letters if not _is_erased(snapshot, key, last, letter)]
             elif (key, first) in step.delivery_counts and first < snapshot.log_start_offset(key.log_id):
                 # The record was removed from the log, and so from the window, while its owner was processing it.
                 outputs.append(Archived(first, last, step.delivery_counts[key, first]))
@@ -982,6 +983,23 @@ def overlapping[Range: (RecordSpan, AcquisitionLock, Acknowledgement)](
     if index >= 0 and first <= ranges[index].last:
         return ranges[index]
     return None
+
+
+def _is_erased(snapshot: Snapshot, key: SharePartitionKey, offset: int, letter: Append) -> bool:
+    """Return whether the record of a dead letter was deleted with its key, after a member had fetched it."""
+    log_id = key.log_id
+    if not snapshot.rewrite_count(log_id) or offset < snapshot.log_start_offset(log_id):
+        return False
+    topic = snapshot.topic_of_log(log_id)
+    if topic is None or not topic.settings["key_index"]:
+        return False
+
+    _, columns = opened(letter.batch, with_headers=False)
+    record_key = columns.keys[0]
+    if record_key is None or offset in snapshot.key_history(log_id, record_key, offset, offset + 1):
+        return False
+    # Compaction removes records too, but leaves their key with a value.
+    return not topic.is_compacted or snapshot.key_offset(log_id, record_key) == NO_RECORD
 
 
 def _stateless(snapshot: Snapshot, keys: Iterable[SharePartitionKey]) -> list[SharePartitionKey]:

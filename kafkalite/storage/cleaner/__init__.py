@@ -14,6 +14,7 @@ Modules:
     compaction           keeps the latest record of each key
     lagging_groups       keeps tombstones for the groups that have not read them
     key_deletion         removes all records of one key
+    key_search           finds a key's scheduled records and dead letters
     producer_expiration  forgets idle producer ids and transactional ids
 
     merging              joins small batches

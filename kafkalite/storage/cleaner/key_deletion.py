@@ -1,7 +1,8 @@
 """Deleting a key: one commit replaces each batch that has the key by a copy without its records.
 
-The same commit deletes the key's scheduled records, and appends a tombstone to a compacted topic. The key index follows
-the copies (`key_index.remove_dropped`), on followers too. The old bytes stay until their segment is freed.
+The same commit deletes the key's scheduled records and automatic dead letters (`key_search`), and appends a tombstone
+to a compacted topic. The key index follows the copies (`key_index.remove_dropped`), on followers too. The old bytes
+stay until their segment is freed.
 
 The copies are made, and the scheduled records searched, without a lock, so that no append waits for that. The commit
 holds CLEANER: otherwise a merge in progress would bring the records back. If the cleaner has replaced one of the
@@ -17,13 +18,12 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kafkalite.backend.operation import Append, Priority
-from kafkalite.backend.scheduled import Scheduled
 from kafkalite.backend.topic_state import TRANSACTIONS_ADVICE, TopicState
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, StoreBusyError, TopicSettingsError
 from kafkalite.formats.records import batch, compression, native
 from kafkalite.formats.records.envelope import DELETE_HORIZON, LOG_APPEND_TIME
 from kafkalite.storage import delayed
-from kafkalite.storage.cleaner import merging, published
+from kafkalite.storage.cleaner import key_search, merging, published
 from kafkalite.storage.cleaner.compaction import COPY_BYTES, RetainedBatch, compacted, size_of
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
@@ -42,6 +42,8 @@ UNLOCKED_ATTEMPTS: Final = 3
 class _KeyBatches(NamedTuple):
     """The batches of one log that have the key."""
 
+    topic: TopicState
+    """The key's own topic, or a dead letter topic."""
     log_id: int
     batches: Sequence[tuple[BatchRow, list[int]]]
     """Each batch, with the offsets of the key's records in it."""
@@ -77,6 +79,7 @@ class _Deletion:
         self._engine = engine
         self._topic = topic
         self._key = key
+        self._search = key_search.search_of(engine)
         self._max_bytes = engine.settings()["max_commit_bytes"]
 
         self._copies: list[Copy] = []
@@ -107,6 +110,7 @@ class _Deletion:
 
     def _copy_new_batches(self) -> None:
         """Make copies of the key's batches that have none yet."""
+        self._search.update_letters(self._engine)
         logs = self._engine.read(self._find_uncopied)
         self._engine.flush()  # After the search, so that all batches that it has found are published.
         self._make_copies(logs)
@@ -160,40 +164,63 @@ class _Deletion:
             batches = snapshot.batches_at(log_id, snapshot.key_history(log_id, self._key, start, index.OFFSET_MAX))
             if batches:
                 remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
-                logs.append(_KeyBatches(log_id, batches, remembered))
+                logs.append(_KeyBatches(self._topic, log_id, batches, remembered))
+
+        for letter_topic in self._search.letter_topics(snapshot):
+            if letter_topic.topic_id == self._topic.topic_id:
+                continue
+            for log_id in letter_topic.log_ids:
+                batches = self._uncopied_letters(snapshot, log_id)
+                if batches:
+                    remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
+                    logs.append(_KeyBatches(letter_topic, log_id, batches, remembered))
         return logs
+
+    def _uncopied_letters(self, snapshot: Snapshot, log_id: int) -> list[tuple[BatchRow, list[int]]]:
+        """Return a log's batches that have dead letters of the key and no copy yet, with the offsets of the letters."""
+        topic_key = (self._topic.name.encode(), self._key)
+        start = self._offsets[log_id][-1] + 1 if log_id in self._offsets else 0
+
+        batches = []
+        for row in self._search.batches(snapshot, log_id, topic_key, start):
+            letters = key_search.records_in(self._engine, log_id, row)
+            offsets = [offset for letter_key, offset, _ in letters if letter_key == topic_key and offset >= start]
+            if offsets:
+                batches.append((row, offsets))
+        return batches
 
     def _search_published_scheduled(self) -> None:
         """Search the published part of the delayed log, unless the topic has nothing in it."""
         # The end is read before the count, so that a record that is scheduled in between is not skipped.
-        end = self._engine.read(Snapshot.log_end_offset, DELAYED_LOG)
+        end = self._engine.read(Snapshot.high_watermark, DELAYED_LOG)
         if delayed.count(self._engine, self._topic):
-            self._search_scheduled(published.forward(self._engine, DELAYED_LOG, self._searched_end))
-        else:
-            self._searched_end = end
+            self._search.update(self._engine, DELAYED_LOG)
+            self._search_scheduled(self._engine.read(self._unsearched_scheduled))
+        self._searched_end = end
+
+    def _scheduled_key(self) -> key_search.TopicKey:
+        return delayed.queue_of(self._topic), self._key
+
+    def _unsearched_scheduled(self, snapshot: Snapshot) -> list[BatchRow]:
+        """Return the batches of the delayed log that may have scheduled records of the key, and were not searched."""
+        return self._search.batches(snapshot, DELAYED_LOG, self._scheduled_key(), self._searched_end)
 
     def _search_scheduled(self, rows: Iterable[BatchRow]) -> None:
         """Collect the key's scheduled records in these batches of the delayed log."""
-        # The delayed log has the scheduled records of all topics. `queue` is the prefix of this topic's keys there.
-        queue = delayed.queue_of(self._topic)
+        wanted_key = self._scheduled_key()
         for row in rows:
-            _, columns = batch.decode(published.read(self._engine, DELAYED_LOG, row))
-            for delayed_key, value in zip(columns.keys, columns.values, strict=True):
-                if not delayed_key or not value:
-                    continue
-                may_match = self._key in value and delayed_key.startswith(queue)  # This is cheaper than decoding.
-                if may_match and Scheduled.decode(value).key == self._key:
+            for topic_key, _, delayed_key in key_search.records_in(self._engine, DELAYED_LOG, row):
+                if topic_key == wanted_key:
                     self._scheduled_keys.add(delayed_key)
-            self._searched_end = row.last_offset + 1
 
     def _make_copies(self, logs: Iterable[_KeyBatches]) -> None:
         """Make the copies of published batches. Raises `RecordTooLargeError` if they do not fit into one commit."""
-        max_bytes = merging.max_bytes(self._topic)
-        if not max_bytes:  # The topic's batches are not merged, so use the limit of compaction.
-            max_bytes = min(COPY_BYTES, self._topic.settings["max_message_bytes"])
+        for topic, log_id, batches, remembered in logs:
+            max_bytes = merging.max_bytes(topic)
+            if not max_bytes:  # The topic's batches are not merged, so use the limit of compaction.
+                max_bytes = min(COPY_BYTES, topic.settings["max_message_bytes"])
 
-        for log_id, batches, remembered in logs:
-            retained_batches = (self._without_key(log_id, row, remembered) for row, _ in batches)
+            retained_batches = (self._without_key(log_id, row, set(offsets), remembered) for row, offsets in batches)
             for copy in compacted(log_id, retained_batches, max_bytes, has_index=True):
                 # `with_dropped` finds the key index entries to delete, so that the commit need not decode the batches.
                 self._copies.append(copy.with_dropped(self._engine.journal))
@@ -206,10 +233,16 @@ class _Deletion:
             for _, offsets in batches:
                 self._offsets.setdefault(log_id, []).extend(offsets)
 
-    def _without_key(self, log_id: int, row: BatchRow, remembered: set[int]) -> RetainedBatch:
-        """Read a batch, and return the part of it that has other keys."""
+    def _without_key(self, log_id: int, row: BatchRow, offsets: set[int], remembered: set[int]) -> RetainedBatch:
+        """Read a batch, and return the part of it that remains. `offsets` are those of the key's records."""
         envelope, columns = batch.decode(published.read(self._engine, log_id, row))
-        other_records = native.pick(columns, [number for number, key in enumerate(columns.keys) if key != self._key])
+        if self._topic.has_log(log_id):
+            # This also drops the key's records before the log start offset.
+            numbers = [number for number, key in enumerate(columns.keys) if key != self._key]
+        else:
+            # A dead letter from another topic may have the same key.
+            numbers = [number for number, offset in enumerate(columns.offsets) if offset not in offsets]
+        other_records = native.pick(columns, numbers)
 
         # Remaining tombstones keep the time at which compaction may remove them, which is stored as the base timestamp.
         horizon_ms = None
@@ -239,7 +272,7 @@ class _Deletion:
                 return []
         self._make_copies(logs)
 
-        self._search_scheduled(snapshot.batches(DELAYED_LOG, self._searched_end))
+        self._search_scheduled(self._unsearched_scheduled(snapshot))
         # A null value cancels a scheduled record. One that was delivered or canceled already has no state.
         cancellations = [(key, None) for key in sorted(self._scheduled_keys) if snapshot.state(DELAYED_LOG, key)]
         appends = delayed.appends_of(cancellations)
@@ -248,7 +281,7 @@ class _Deletion:
         if topic.is_compacted:
             attributes = LOG_APPEND_TIME if topic.settings["message_timestamp_type"] == "LogAppendTime" else 0
             tombstone = native.encode_one(None, self._key, clock.now_ms(), None, attributes, compression.NONE)
-            appends += [Append(log_id, tombstone, topic) for log_id in self._offsets]
+            appends += [Append(log_id, tombstone, topic) for log_id in self._offsets if topic.has_log(log_id)]
 
         self._copies_to_commit.extend(self._copies)
         self.count = len(cancellations)

@@ -26,6 +26,7 @@ from kafkalite.backend.catch_up import CatchUpReader
 from kafkalite.backend.protocols import Fetched, Range, Source, Topics
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError, KafkaTimeoutError, OffsetOutOfRangeError
+from kafkalite.formats.records.dead_letter import is_automatic
 from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.network.client.failure import client_code, failure
 from kafkalite.network.client.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
@@ -333,7 +334,8 @@ class KafkaReader:
         last = self._last[partition_key]
         if first.offset() > last.offset():
             topic = self._sources[partition_key[0]].topic
-            is_same = topic.is_compacted or topic.settings["key_index"]  # `delete_key` also leaves gaps
+            # Compaction leaves gaps, and so does `delete_key`, in its topic and among the dead letters.
+            is_same = topic.is_compacted or topic.settings["key_index"] or is_automatic(topic.name)
         else:
             is_same = (first.timestamp(), first.key(), first.value()) == (last.timestamp(), last.key(), last.value())
         if not is_same:

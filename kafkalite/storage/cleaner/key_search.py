@@ -1,0 +1,140 @@
+"""Finds a key's scheduled records and automatic dead letters, which no key index lists.
+
+Each process keeps a *key list* of the delayed log and of each automatic dead letter topic: a hash and an offset for
+each record, 16 bytes in memory. The first search reads the whole log, and a later one only what was appended since. So
+deleting many keys reads each log once, and an append costs nothing extra.
+
+A key list only narrows the search: hashes can collide, and a listed record may have been removed.
+"""
+
+import weakref
+from collections.abc import Iterator
+from itertools import takewhile
+from struct import Struct
+from typing import Final
+
+from kafkalite.backend.scheduled import SUFFIX, Scheduled
+from kafkalite.backend.topic_state import TopicState
+from kafkalite.formats.records import batch, dead_letter
+from kafkalite.formats.records.envelope import CONTROL, TRANSACTIONAL
+from kafkalite.storage import delayed
+from kafkalite.storage.cleaner import published
+from kafkalite.storage.engine import Engine
+from kafkalite.storage.index import index
+from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.internal_logs import DELAYED_LOG
+from kafkalite.storage.snapshot import Snapshot
+
+_BUCKETS: Final = 1 << 16
+_ENTRY: Final = Struct("qq")
+"""The hash of a `TopicKey`, and an offset."""
+
+TopicKey = tuple[bytes, bytes | None]
+"""The topic that a record belongs to, and its key. A scheduled record has the topic's queue, a dead letter its name."""
+
+_searches: Final["weakref.WeakKeyDictionary[Engine, KeySearch]"] = weakref.WeakKeyDictionary()
+
+
+def search_of(engine: Engine) -> "KeySearch":
+    """Return the engine's search."""
+    return _searches.setdefault(engine, KeySearch())
+
+
+class KeySearch:
+    """The key lists of one engine. Threads may share it."""
+
+    def __init__(self) -> None:
+        self._lists: dict[int, _KeyList] = {}
+        """By log."""
+        self._letter_topics: tuple[int, list[str]] = (0, [])
+        """The arguments for the next `Snapshot.topics_since`."""
+
+    def letter_topics(self, snapshot: Snapshot) -> list[TopicState]:
+        """Return all automatic dead letter topics. They outlive their groups, so only their names identify them."""
+        next_log_id, names = snapshot.topics_since(*self._letter_topics)
+        names = [name for name in names if dead_letter.is_automatic(name)]
+        self._letter_topics = next_log_id, names
+        return [topic for topic in map(snapshot.topic, names) if topic is not None]
+
+    def update_letters(self, engine: Engine) -> None:
+        """Add the new dead letters to their key lists, and drop the lists of deleted topics."""
+        log_ids = {log_id for topic in engine.read(self.letter_topics) for log_id in topic.log_ids}
+        for log_id in self._lists.copy().keys() - log_ids - {DELAYED_LOG}:
+            self._lists.pop(log_id, None)
+        for log_id in log_ids:
+            self.update(engine, log_id)
+
+    def update(self, engine: Engine, log_id: int) -> None:
+        """Add a log's new published records to its key list. Raises `CorruptRecordError`."""
+        ((start, end),) = engine.read(lambda snapshot: list(snapshot.bounds([log_id])))
+        key_list = self._lists.get(log_id)
+        if key_list is None or key_list.is_mostly_before(start):
+            key_list = _KeyList(start)
+            self._lists[log_id] = key_list
+
+        # Beyond `end`, a batch that is published during the scan could be skipped.
+        for row in takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, key_list.end)):
+            for topic_key, offset, _ in records_in(engine, log_id, row):
+                key_list.add(topic_key, offset)
+            key_list.end = row.last_offset + 1
+
+    def batches(self, snapshot: Snapshot, log_id: int, topic_key: TopicKey, start: int) -> list[BatchRow]:
+        """Return the batches from offset `start` on that may have a key. That includes all since the last update."""
+        start = max(start, snapshot.log_start_offset(log_id))
+        key_list = self._lists.get(log_id) or _KeyList(start)
+        # The end is read before the offsets, because another thread may be adding to the list.
+        unlisted_start = max(start, key_list.end)
+
+        rows = set(snapshot.batches(log_id, unlisted_start))
+        for offset in key_list.offsets(topic_key):
+            if offset >= start and (row := index.batch_at(snapshot.lmdb_transaction, log_id, offset)):
+                rows.add(row)
+        return sorted(rows, key=lambda row: row.last_offset)
+
+
+class _KeyList:
+    """The offsets of a log's records from `start` to `end`, by key.
+
+    It needs no lock: if two threads add the same records, these are merely listed twice.
+    """
+
+    def __init__(self, start: int) -> None:
+        self.start = start
+        self.end = start
+        self._buckets: dict[int, bytearray] = {}
+
+    def is_mostly_before(self, offset: int) -> bool:
+        return offset - self.start > self.end - offset
+
+    def add(self, topic_key: TopicKey, offset: int) -> None:
+        key_hash = hash(topic_key)
+        bucket = self._buckets.setdefault(key_hash % _BUCKETS, bytearray())
+        bucket.extend(_ENTRY.pack(key_hash, offset))
+
+    def offsets(self, topic_key: TopicKey) -> list[int]:
+        key_hash = hash(topic_key)
+        bucket = bytes(self._buckets.get(key_hash % _BUCKETS, b""))
+        return [offset for entry_hash, offset in _ENTRY.iter_unpack(bucket) if entry_hash == key_hash]
+
+
+def records_in(engine: Engine, log_id: int, row: BatchRow) -> Iterator[tuple[TopicKey, int, bytes]]:
+    """Yield a batch's scheduled records or dead letters that have a key, each with its offset and its key in this log.
+
+    A letter that has failed again, in a group of a dead letter topic, is yielded for each topic that it has come from.
+    """
+    envelope, columns = batch.decode(published.read(engine, log_id, row))
+    if envelope.attributes & (TRANSACTIONAL | CONTROL):
+        # Only a Kafka client writes such a batch, so it has no automatic dead letters.
+        return
+
+    for offset, key, value, headers in zip(columns.offsets, columns.keys, columns.values, columns.headers, strict=True):
+        if key is None:
+            continue
+        if log_id != DELAYED_LOG:
+            for topic_name in dead_letter.source_topics(headers):
+                yield (topic_name, key), offset, key
+        elif value and key.startswith(delayed.SCHEDULED):
+            record_key = Scheduled.decode(value).key
+            if record_key is not None:
+                queue = key[: -SUFFIX.size]
+                yield (queue, record_key), offset, key
