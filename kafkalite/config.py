@@ -311,6 +311,13 @@ _WITH_EFFECT: Final = (
     Setting("topic", "value_format", str, "bytes", get_args(RecordedFormat),
             "The format of values, which is taken from `value=` when the topic is created. It works like key_format.",
             is_public=True, is_extension=True),
+    Setting("topic", "key_partitioning", str, "auto", ("auto", "strict", "any"),
+            "Whether a compacted topic keeps each key in one partition, so that a tombstone reaches the key's value. "
+            "`strict` refuses a Kafka client's key in another partition than the Java client would choose, and new "
+            "partitions once the topic has records. `any` allows both, as Kafka does. `auto` is strict if the topic "
+            "has a key_format or value_format. A compacted topic that kafkalite creates without those gets `strict`. "
+            "A topic with key_index is always strict.",
+            is_extension=True),
     Setting("topic", "merge_batches", bool, True, (),
             "Whether the cleaner merges small record batches into larger ones, and compresses them with zstd. With "
             "key_index, it also splits the large batches that were written before the topic had its index.",
@@ -552,6 +559,7 @@ class TopicSettings(TypedDict, total=False):
     key_index: bool
     key_format: RecordedFormat
     value_format: RecordedFormat
+    key_partitioning: Literal["auto", "strict", "any"]
     merge_batches: bool
     delete_finished: bool | Sequence[str]
     max_decompressed_message_bytes: int

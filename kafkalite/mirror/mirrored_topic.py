@@ -27,9 +27,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from kafkalite import OffsetConflictError, Store
+from kafkalite import OffsetConflictError, Store, Topic
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
+from kafkalite.formats.records.dead_letter import is_automatic
 from kafkalite.mirror.destination import Destination, is_cluster, settings_text
 from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
 from kafkalite.mirror.progress import (
@@ -109,6 +110,9 @@ class MirroredTopic:
             except UnknownTopicError:
                 settings = self._source_settings()
 
+            if "compact" in settings["cleanup_policy"]:
+                # The copy must follow its source's partitions, so it does not become "strict".
+                settings["key_partitioning"] = "auto"
             target_topic = target.topic(name, partitions=count, **settings)
             self._is_new = True
             _log_creation(name, count, settings)
@@ -260,7 +264,7 @@ class MirroredTopic:
             is_same = checksum(batch, 0) == last[1]
         else:
             # Compaction or `delete_key` may have removed the record, even if the settings no longer allow that.
-            may_be_removed = _may_remove_keys(self.source.settings)
+            may_be_removed = _may_remove_keys(self.source)
             is_same = may_be_removed or not self._has_uncopied_before(partition, last[0])
         if not is_same:
             raise self._conflict(partition, RESTORED)
@@ -479,7 +483,7 @@ class MirroredTopic:
         count, last_checksum = self._count_copied(partition, mapped, offset)
         # Each of these records took an offset in the target topic, even if it was removed there later.
         lower_bound = max(translated + count, log_start)
-        if not count or translated < log_start or _may_remove_keys(self.target.settings):
+        if not count or translated < log_start or _may_remove_keys(self.target):
             return lower_bound, is_final
         if lower_bound > self.target.end_offsets()[partition]:
             return lower_bound, False
@@ -510,9 +514,10 @@ class MirroredTopic:
         return count, last_checksum
 
 
-def _may_remove_keys(settings: Mapping[str, Any]) -> bool:
-    """Return whether compaction or `delete_key` can remove records from the middle of a topic with these settings."""
-    return "compact" in settings["cleanup_policy"] or settings["key_index"]
+def _may_remove_keys(topic: Topic[Any, Any]) -> bool:
+    """Return whether compaction or `delete_key` can remove records from the middle of a topic."""
+    settings = topic.settings
+    return "compact" in settings["cleanup_policy"] or settings["key_index"] or is_automatic(topic.name)
 
 
 def _log_creation(name: str, partition_count: int, settings: Mapping[str, Any]) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 from kafkalite import config
 from kafkalite.backend.operation import Append, Priority
-from kafkalite.backend.topic_state import TopicState, check_name
+from kafkalite.backend.topic_state import TopicState, check_name, has_fixed_key_partitions
 from kafkalite.errors import InvalidPartitionsError, UnknownTopicError, UnsupportedError
 from kafkalite.storage import catalog
 from kafkalite.storage.engine import Engine
@@ -68,10 +68,11 @@ def alter_topic(
             return _topic_change_appends(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
 
         added = topic.partitions_to_add(partitions)
-        new_settings = topic.settings | dict(settings)
-        if new_settings["key_index"] and _has_records(snapshot, topic):
+        new_settings = config.defaults("topic") | config.normalized(config.changed(topic.overrides, settings))
+        if has_fixed_key_partitions(new_settings) and _has_records(snapshot, topic):
+            reason = "has a key index" if new_settings["key_index"] else "is compacted"
             raise InvalidPartitionsError(
-                f"topic {topic.name!r} has a key index, and with {partitions} partitions its keys would map to "
+                f"topic {topic.name!r} {reason}, and with {partitions} partitions its keys would map to "
                 "different partitions: use kafkalite.repartition() to move them"
             )
         return _topic_change_appends(snapshot, engine, topic, added, settings)

@@ -119,7 +119,7 @@ def test_a_query_stops_when_its_topics_no_longer_mean_the_same(store: kafkalite.
     add(store, 1)
     store.sql(f"CREATE {TOTALS}")
     run(store)
-    store.topic("totals").alter(partitions=3)
+    store.topic("totals").alter(partitions=3, key_partitioning="any")
     add(store, 2)
     with pytest.raises(QueryError, match=r"'totals'.*topic repartition"):
         run(store)

@@ -243,3 +243,14 @@ def test_misplaced_keys_are_copied_to_an_indexed_topic_with_one_warning(
 
     assert indexed.end_offsets() == shop.topic("keyed").end_offsets()
     assert caplog.text.count("partitioner=murmur2_random") == int(is_misplaced)
+
+
+def test_the_copy_of_a_compacted_topic_follows_added_partitions(shop: Store, copy: Store) -> None:
+    roles = shop.topic("roles", cleanup_policy="compact", key_partitioning="any")
+    roles.append(b"admin", key=b"user")
+    run(shop, copy)
+
+    roles.alter(partitions=2)
+    Mirror(shop.path, copy.path, sync_settings=True).run(until="end")
+
+    assert copy.topic("roles").partition_count == 2

@@ -242,7 +242,7 @@ def test_a_compacted_copy_has_one_source(gateway: Gateway, center: Store) -> Non
     run(a, center)
     assert offsets(center, "g")  # the refused source does not count
     assert_has_all(center, a)
-    a.topic("t").alter(partitions=2)
+    a.topic("t").alter(partitions=2, key_partitioning="any")
     with pytest.raises(TopicSettingsError, match="is compacted"):
         run(a, center)
 

@@ -14,7 +14,7 @@ from kafkalite import config
 from kafkalite.api.topic import Topic
 from kafkalite.backend.protocols import AccessPolicy, Admin, RemoteAccess, Topics
 from kafkalite.backend.scheduled import SUFFIX
-from kafkalite.backend.topic_state import TopicState, check_name
+from kafkalite.backend.topic_state import TopicState, check_name, with_strict_keys
 from kafkalite.config import KIB
 from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key
@@ -191,7 +191,7 @@ def _create_topic(call: Call, name: str, partitions: int | None, settings: Mappi
     PartitionBudget(call.broker.topics).take(count)
     checked = config.given("topic", {}, settings)
     config.check_topic(checked)
-    return catalog_changes.create_topic(call.broker.engine, name, partitions, checked)
+    return catalog_changes.create_topic(call.broker.engine, name, partitions, with_strict_keys(checked))
 
 
 def _choose_partitions(call: Call, topic: TopicState, partitions: int) -> None:

@@ -315,7 +315,7 @@ def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms
     """
     header, payload, keys, max_timestamp, *_ = checked
     log_ids = topic.log_ids
-    if topic.settings["key_index"] and batch.partition_count != len(log_ids) and batch.log_id in log_ids:
+    if topic.has_fixed_key_partitions and batch.partition_count != len(log_ids) and batch.log_id in log_ids:
         partitions = KeyPartitions(len(log_ids))
         if any(key is not None and log_ids[partitions[key]] != batch.log_id for key in set(keys)):
             raise UnknownPartitionError(

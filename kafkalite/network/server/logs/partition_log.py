@@ -610,8 +610,9 @@ def _check(produced: ProducedBatch, budget: Budget, max_bytes: int = MAX_DECOMPR
         raise produce_rules.missing_keys(topic, sealed)
 
     append = Append(log_id, produce_rules.apply(topic, sealed, checked.max_timestamp), topic)
-    if topic.settings["key_index"]:
+    if topic.has_fixed_key_partitions:
         produce_rules.check_key_partitions(topic, partition, sealed)
+    if topic.settings["key_index"]:
         append = prepare(append)
     return append, checked
 

@@ -66,7 +66,7 @@ def missing_keys(topic: TopicState, batch: SealedBatch) -> RefusedRecordsError:
 
 
 def check_key_partitions(topic: TopicState, partition: int, batch: SealedBatch) -> None:
-    """Raise `RefusedRecordsError` if a lookup would search another partition for a key of this batch.
+    """Raise `RefusedRecordsError` if a lookup or a tombstone would go to another partition for a key of this batch.
 
     Produce does not say whether the application chose the partition, or a partitioner with another hash function did.
     kafkalite's own clients use the Commit API instead, so their `partition=` is not restricted.
@@ -77,10 +77,15 @@ def check_key_partitions(topic: TopicState, partition: int, batch: SealedBatch) 
     keys = opened(batch, with_headers=False)[1].keys
     indexes = KeyPartitions(topic.partition_count).misplaced(keys, partition)
     if indexes:
+        reason = "has a key index, and lookups would not find"
+        alternative = ""
+        if not topic.settings["key_index"]:
+            reason = "is compacted, and tombstones would not reach"
+            alternative = ". If all its producers partition alike, set key.partitioning=any on the topic"
         problem = (
-            f"topic {topic.name!r} has a key index, and lookups would not find a key that was sent to partition "
-            f"{partition}: set partitioner=murmur2_random in the producer, or its equivalent of the Java client's "
-            "partitioner, and do not choose a partition"
+            f"topic {topic.name!r} {reason} a key that was sent to partition {partition}: set "
+            "partitioner=murmur2_random in the producer, or its equivalent of the Java client's partitioner, and do "
+            f"not choose a partition{alternative}"
         )
         # A producer that ignores its delivery reports would show nothing.
         rarely.warning("refused a Kafka client's records: %s", problem)

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from kafkalite import config
 from kafkalite.api.store import Store, engine_of
 from kafkalite.backend.topic_state import MAX_CACHED_TOPICS, TopicState, check_name, check_partitions
 from kafkalite.errors import (
@@ -20,6 +21,7 @@ from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import INTERNAL_TOPICS
 from kafkalite.network.protocol.error_codes import ErrorCode
 from kafkalite.network.server.error_code import RefusalError, code_of
+from kafkalite.storage import catalog_changes
 from kafkalite.storage.snapshot import Snapshot
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
@@ -84,7 +86,6 @@ class ServedTopics:
     """The topics of a store. Thread-safe."""
 
     def __init__(self, store: Store) -> None:
-        self._store = store
         self._engine = engine_of(store)
         self._creating = threading.Lock()
         self._names: dict[bytes, str] = {}
@@ -126,11 +127,11 @@ class ServedTopics:
         return None
 
     def create(self, name: str, partitions: int, settings: Mapping[str, Any]) -> TopicState:
-        """Create a topic; raises `TopicSettingsError` if the name is taken, `InvalidTopicError`."""
+        """Create a Kafka client's topic; raises `TopicSettingsError` if the name is taken, `InvalidTopicError`."""
         with self._creating:
             self.check_absent(name)
-            self._store.topic(name, partitions=partitions, config=settings)
-        return self._engine.topic(name)
+            checked = config.given("topic", {}, settings)
+            return catalog_changes.create_topic(self._engine, name, check_partitions(partitions), checked)
 
     def check_absent(self, name: str) -> None:
         """Raise `TopicSettingsError` if there is a topic of that name."""

@@ -133,7 +133,7 @@ def test_order_survives_batches_that_the_cleaner_has_relocated(site: Site, monke
 def test_a_compacted_topic_keeps_the_last_value_of_a_key_in_two_partitions(site: Site, cause: str) -> None:
     """Compaction joins the old records with one that is newer than the new records in the other partitions."""
     is_added = cause == "added partitions"
-    topic = site.store.topic("t", partitions=1 if is_added else 4, cleanup_policy="compact")
+    topic = site.store.topic("t", partitions=1 if is_added else 4, cleanup_policy="compact", key_partitioning="any")
     keys = [b"%d" % number for number in range(20)]
     topic.append_many([b"old"] * 20, keys=keys, timestamps_ms=[5 if is_added else 1] * 20, partition=0)
     if is_added:
