@@ -253,7 +253,8 @@ _WITH_EFFECT: Final = (
             "Age at which a record is compacted regardless of min_cleanable_dirty_ratio.",
             broker_name="log.cleaner.max.compaction.lag.ms"),
     Setting("topic", "delete_retention_ms", int, 86_400_000, (0, INT64_MAX),
-            "How long compaction keeps a tombstone: a record with a null value, which deletes its key.",
+            "How long compaction keeps a tombstone: a record with a null value, which deletes its key. Unlike in "
+            "Kafka, it also stays until the topic's groups have passed it.",
             broker_name="log.cleaner.delete.retention.ms"),
     Setting("topic", "segment_ms", int, 604_800_000, (1, INT64_MAX),
             "In Kafka, the age at which a topic starts a new segment. kafkalite's topics have no segments of their "
