@@ -21,9 +21,9 @@ from kafkalite.errors import (
     UnknownTopicError,
     UnsupportedError,
 )
+from kafkalite.formats.records.dead_letter import AUTOMATIC_SUFFIX
 from kafkalite.runtime.log import log
 
-SUFFIX: Final = ".dead-letters"
 _UNUSABLE: Final = (ConfigError, InvalidTopicError, StoreFullError, StorePermissionError)
 
 
@@ -47,7 +47,7 @@ def dead_letter_topic(
     if config.dead_letter is not None:
         return config.dead_letter
 
-    name = config.group_id + SUFFIX
+    name = config.group_id + AUTOMATIC_SUFFIX
     try:
         return _open_default_topic(backend, config, name)
     except _UNUSABLE as error:
@@ -65,7 +65,7 @@ def default_topic_of_loop(backend: Backend, config: ShareConfig) -> TopicState |
         # Only Apache Kafka lacks key indexes, and its share groups have no dead letter topics either.
         return None
 
-    name = config.group_id + SUFFIX
+    name = config.group_id + AUTOMATIC_SUFFIX
     try:
         return _open_default_topic(backend, config, name)
     except _UNUSABLE as error:

@@ -166,14 +166,14 @@ class _Deletion:
                 remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
                 logs.append(_KeyBatches(self._topic, log_id, batches, remembered))
 
-        for letter_topic in self._search.letter_topics(snapshot):
-            if letter_topic.topic_id == self._topic.topic_id:
+        for log_id in self._search.letter_logs(self._engine, snapshot, self._topic.name.encode()):
+            letter_topic = snapshot.topic_of_log(log_id)
+            if letter_topic is None or self._topic.has_log(log_id):
                 continue
-            for log_id in letter_topic.log_ids:
-                batches = self._uncopied_letters(snapshot, log_id)
-                if batches:
-                    remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
-                    logs.append(_KeyBatches(letter_topic, log_id, batches, remembered))
+            batches = self._uncopied_letters(snapshot, log_id)
+            if batches:
+                remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
+                logs.append(_KeyBatches(letter_topic, log_id, batches, remembered))
         return logs
 
     def _uncopied_letters(self, snapshot: Snapshot, log_id: int) -> list[tuple[BatchRow, list[int]]]:

@@ -14,14 +14,15 @@ from struct import Struct
 from typing import Final
 
 from kafkalite.backend.scheduled import SUFFIX, Scheduled
-from kafkalite.backend.topic_state import TopicState
 from kafkalite.formats.records import batch, dead_letter
 from kafkalite.formats.records.envelope import CONTROL, TRANSACTIONAL
 from kafkalite.storage import delayed
+from kafkalite.storage.catalog import FIRST_USER_LOG
+from kafkalite.storage.changes import Changes
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
-from kafkalite.storage.index.index import BatchRow
+from kafkalite.storage.index.index import BatchRow, Positions
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.snapshot import Snapshot
 
@@ -48,21 +49,43 @@ class KeySearch:
         """By log."""
         self._letter_topics: tuple[int, list[str]] = (0, [])
         """The arguments for the next `Snapshot.topics_since`."""
+        self._letter_logs: dict[bytes, set[int]] = {}
+        """The logs with listed dead letters, by the topic that these have come from."""
+        self._letters_listed_at: Positions | None = None
+        """All dead letters that were published at these positions are listed."""
 
-    def letter_topics(self, snapshot: Snapshot) -> list[TopicState]:
-        """Return all automatic dead letter topics. They outlive their groups, so only their names identify them."""
+    def letter_logs(self, engine: Engine, snapshot: Snapshot, topic_name: bytes) -> list[int]:
+        """Return the logs that may have dead letters from a topic, published or not."""
+        with_unpublished = snapshot.positions._replace(published=snapshot.positions.tail)
+        changed_logs = self._changed_letter_logs(engine, snapshot, with_unpublished)
+        return sorted(changed_logs.union(self._letter_logs.get(topic_name, ())))
+
+    def update_letters(self, engine: Engine) -> None:
+        """Add the new dead letters to their key lists. Raises `CorruptRecordError`."""
+
+        def find_changes(snapshot: Snapshot) -> tuple[Positions, set[int]]:
+            return snapshot.positions, self._changed_letter_logs(engine, snapshot, snapshot.positions)
+
+        positions, changed_logs = engine.read(find_changes)
+        for log_id in changed_logs:
+            self.update(engine, log_id)
+        self._letters_listed_at = positions
+
+    def _changed_letter_logs(self, engine: Engine, snapshot: Snapshot, now: Positions) -> set[int]:
+        """Return the logs of automatic dead letter topics that may have changed since they were listed."""
+        # These topics outlive their groups, so only their names identify them.
+        changed_logs = Changes(engine, self._letters_listed_at).peek(now, len(self._lists))
+        if changed_logs is not None:
+            topics = {log_id: snapshot.topic_of_log(log_id) for log_id in changed_logs if log_id >= FIRST_USER_LOG}
+            return {log_id for log_id, topic in topics.items() if topic and dead_letter.is_automatic(topic.name)}
+
         next_log_id, names = snapshot.topics_since(*self._letter_topics)
         names = [name for name in names if dead_letter.is_automatic(name)]
         self._letter_topics = next_log_id, names
-        return [topic for topic in map(snapshot.topic, names) if topic is not None]
-
-    def update_letters(self, engine: Engine) -> None:
-        """Add the new dead letters to their key lists, and drop the lists of deleted topics."""
-        log_ids = {log_id for topic in engine.read(self.letter_topics) for log_id in topic.log_ids}
-        for log_id in self._lists.copy().keys() - log_ids - {DELAYED_LOG}:
-            self._lists.pop(log_id, None)
-        for log_id in log_ids:
-            self.update(engine, log_id)
+        log_ids = {log_id for topic in map(snapshot.topic, names) if topic for log_id in topic.log_ids}
+        for deleted_log_id in self._lists.copy().keys() - log_ids - {DELAYED_LOG}:
+            self._lists.pop(deleted_log_id, None)
+        return log_ids
 
     def update(self, engine: Engine, log_id: int) -> None:
         """Add a log's new published records to its key list. Raises `CorruptRecordError`."""
@@ -76,6 +99,9 @@ class KeySearch:
         for row in takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, key_list.end)):
             for topic_key, offset, _ in records_in(engine, log_id, row):
                 key_list.add(topic_key, offset)
+                if log_id != DELAYED_LOG:
+                    topic_name, _ = topic_key
+                    self._letter_logs.setdefault(topic_name, set()).add(log_id)
             key_list.end = row.last_offset + 1
 
     def batches(self, snapshot: Snapshot, log_id: int, topic_key: TopicKey, start: int) -> list[BatchRow]:

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, Topic
-from kafkalite.storage.cleaner import key_search
+from kafkalite.storage.cleaner import key_deletion, key_search
 from tests.conftest import OpenStore
 
 pytestmark = pytest.mark.store("file", durability="none")
@@ -99,6 +99,26 @@ def test_later_letters_and_letters_of_letters_are_found(store: Store) -> None:
     assert letter_values(store, "auditors.dead-letters") == [b"2"]
 
 
+def test_a_letter_that_is_written_just_before_the_commit_is_deleted(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mails = store.topic("mails", key_index=True)
+    mails.append_many([b"1", b"2"], keys=[b"erased", b"other"])
+    copy_new_batches = key_deletion._Deletion._copy_new_batches
+    calls = []
+
+    def copy_and_fail_jobs(deletion: key_deletion._Deletion) -> None:
+        copy_new_batches(deletion)
+        calls.append(deletion)
+        if len(calls) == 2:  # The last search outside the write lock.
+            fail_jobs(store, mails)
+
+    monkeypatch.setattr(key_deletion._Deletion, "_copy_new_batches", copy_and_fail_jobs)
+    mails.delete_key(b"erased")
+
+    assert letter_values(store) == [b"2"]
+
+
 @pytest.mark.parametrize("cleanup_policy", ["delete", "compact"])
 def test_a_job_that_fails_after_its_key_was_deleted_leaves_no_letter(store: Store, cleanup_policy: Any) -> None:
     mails = store.topic("mails", key_index=True, cleanup_policy=cleanup_policy)
@@ -161,3 +181,18 @@ def test_scheduled_records_are_found_after_a_purge_has_rewritten_them(store: Sto
     assert deleted_count == 1
     assert [record.key for record in reminders.scheduled()] == [b"3"]
     assert [record.key for record in other.scheduled()] == [b"2"]
+
+
+@pytest.mark.full
+@pytest.mark.real_time
+def test_a_client_deletes_dead_letters_too(store: Store) -> None:
+    mails = store.topic("mails", key_index=True)
+    mails.append_many([b"1", b"2", b"3"], keys=[b"erased", b"other", b"erased"])
+    fail_jobs(store, mails)
+
+    with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as client:
+        deleted_count = client.topic("mails").delete_key(b"erased")
+        kafkalite.resend(client, LETTERS)
+
+    assert deleted_count == 4
+    assert [mail.key for mail in mails.read()] == [b"other", b"other"]
