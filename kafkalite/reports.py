@@ -270,8 +270,8 @@ class CompactReport(NamedTuple):
         expired: The number of records removed by retention or `delete_finished`.
         merged: The number of small batches that were merged into larger ones.
         notes: After a purge, where erased keys may remain on disk, and how `vacuum` removes them. Only those in
-            tombstones are counted. A purge erases only values and headers, so these are not `problems`. Also the groups that the purge has overtaken: it has
-            removed tombstones that they had not read.
+            tombstones are counted. A purge erases only values and headers, so these are not `problems`.
+            Also the groups that the purge has overtaken, by removing tombstones that they had not read.
     """
 
     superseded: int = 0
