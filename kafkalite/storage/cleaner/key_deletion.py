@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kafkalite.backend.operation import Append, Priority
+from kafkalite.backend.scheduled import Scheduled
 from kafkalite.backend.topic_state import TRANSACTIONS_ADVICE, TopicState
 from kafkalite.errors import CorruptRecordError, RecordTooLargeError, StoreBusyError, TopicSettingsError
 from kafkalite.formats.records import batch, compression, native
@@ -184,7 +185,7 @@ class _Deletion:
         batches = []
         for row in self._search.batches(snapshot, log_id, topic_key, start):
             letters = key_search.records_in(self._engine, log_id, row)
-            offsets = [offset for letter_key, offset, _ in letters if letter_key == topic_key and offset >= start]
+            offsets = [offset for letter_key, offset in letters if letter_key == topic_key and offset >= start]
             if offsets:
                 batches.append((row, offsets))
         return batches
@@ -198,20 +199,24 @@ class _Deletion:
             self._search_scheduled(self._engine.read(self._unsearched_scheduled))
         self._searched_end = end
 
-    def _scheduled_key(self) -> key_search.TopicKey:
-        return delayed.queue_of(self._topic), self._key
-
     def _unsearched_scheduled(self, snapshot: Snapshot) -> list[BatchRow]:
         """Return the batches of the delayed log that may have scheduled records of the key, and were not searched."""
-        return self._search.batches(snapshot, DELAYED_LOG, self._scheduled_key(), self._searched_end)
+        topic_key = (delayed.queue_of(self._topic), self._key)
+        return self._search.batches(snapshot, DELAYED_LOG, topic_key, self._searched_end)
 
     def _search_scheduled(self, rows: Iterable[BatchRow]) -> None:
         """Collect the key's scheduled records in these batches of the delayed log."""
-        wanted_key = self._scheduled_key()
+        # The delayed log has the scheduled records of all topics. `queue` is the prefix of this topic's keys there.
+        queue = delayed.queue_of(self._topic)
         for row in rows:
-            for topic_key, _, delayed_key in key_search.records_in(self._engine, DELAYED_LOG, row):
-                if topic_key == wanted_key:
+            _, columns = batch.decode(published.read(self._engine, DELAYED_LOG, row))
+            for delayed_key, value in zip(columns.keys, columns.values, strict=True):
+                if not delayed_key or not value:
+                    continue
+                may_match = self._key in value and delayed_key.startswith(queue)  # This is cheaper than decoding.
+                if may_match and Scheduled.decode(value).key == self._key:
                     self._scheduled_keys.add(delayed_key)
+            self._searched_end = row.last_offset + 1
 
     def _make_copies(self, logs: Iterable[_KeyBatches]) -> None:
         """Make the copies of published batches. Raises `RecordTooLargeError` if they do not fit into one commit."""

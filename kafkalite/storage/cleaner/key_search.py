@@ -97,7 +97,7 @@ class KeySearch:
 
         # Beyond `end`, a batch that is published during the scan could be skipped.
         for row in takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, key_list.end)):
-            for topic_key, offset, _ in records_in(engine, log_id, row):
+            for topic_key, offset in records_in(engine, log_id, row):
                 key_list.add(topic_key, offset)
                 if log_id != DELAYED_LOG:
                     topic_name, _ = topic_key
@@ -143,8 +143,8 @@ class _KeyList:
         return [offset for entry_hash, offset in _ENTRY.iter_unpack(bucket) if entry_hash == key_hash]
 
 
-def records_in(engine: Engine, log_id: int, row: BatchRow) -> Iterator[tuple[TopicKey, int, bytes]]:
-    """Yield a batch's scheduled records or dead letters that have a key, each with its offset and its key in this log.
+def records_in(engine: Engine, log_id: int, row: BatchRow) -> Iterator[tuple[TopicKey, int]]:
+    """Yield a batch's scheduled records or dead letters that have a key, each with its offset.
 
     A letter that has failed again, in a group of a dead letter topic, is yielded for each topic that it has come from.
     """
@@ -158,9 +158,9 @@ def records_in(engine: Engine, log_id: int, row: BatchRow) -> Iterator[tuple[Top
             continue
         if log_id != DELAYED_LOG:
             for topic_name in dead_letter.source_topics(headers):
-                yield (topic_name, key), offset, key
+                yield (topic_name, key), offset
         elif value and key.startswith(delayed.SCHEDULED):
             record_key = Scheduled.decode(value).key
             if record_key is not None:
                 queue = key[: -SUFFIX.size]
-                yield (queue, record_key), offset, key
+                yield (queue, record_key), offset

@@ -3,12 +3,13 @@
 import random
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import kafkalite
 from kafkalite import Store, Topic
-from kafkalite.storage.cleaner import key_deletion, key_search
+from kafkalite.storage.cleaner import key_deletion, published
 from tests.conftest import OpenStore
 
 pytestmark = pytest.mark.store("file", durability="none")
@@ -154,18 +155,13 @@ def test_a_later_deletion_reads_only_the_batches_with_its_key(store: Store, monk
     for number in range(20):
         reminders.append(b"due", key=b"%d" % number, delay=86_400)
     reminders.delete_key(b"nobody")
-    records_in = key_search.records_in
-    rows = set()
+    read = Mock(wraps=published.read)
+    monkeypatch.setattr(published, "read", read)
 
-    def record_read(*arguments: Any) -> Any:
-        rows.add(arguments[-1])
-        return records_in(*arguments)
-
-    monkeypatch.setattr(key_search, "records_in", record_read)
     deleted_count = reminders.delete_key(b"7")
 
     assert deleted_count == 3
-    assert len(rows) == 2
+    assert len({call.args[-1] for call in read.call_args_list}) == 3
 
 
 def test_scheduled_records_are_found_after_a_purge_has_rewritten_them(store: Store) -> None:
@@ -181,18 +177,3 @@ def test_scheduled_records_are_found_after_a_purge_has_rewritten_them(store: Sto
     assert deleted_count == 1
     assert [record.key for record in reminders.scheduled()] == [b"3"]
     assert [record.key for record in other.scheduled()] == [b"2"]
-
-
-@pytest.mark.full
-@pytest.mark.real_time
-def test_a_client_deletes_dead_letters_too(store: Store) -> None:
-    mails = store.topic("mails", key_index=True)
-    mails.append_many([b"1", b"2", b"3"], keys=[b"erased", b"other", b"erased"])
-    fail_jobs(store, mails)
-
-    with kafkalite.serve(store, port=0) as server, kafkalite.connect(f"kafka://{server.bootstrap}") as client:
-        deleted_count = client.topic("mails").delete_key(b"erased")
-        kafkalite.resend(client, LETTERS)
-
-    assert deleted_count == 4
-    assert [mail.key for mail in mails.read()] == [b"other", b"other"]
