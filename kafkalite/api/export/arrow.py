@@ -29,7 +29,7 @@ def to_arrow(
     chunks: Iterable[Chunk]
     if until is None:
         if isinstance(start, datetime | timedelta):
-            start = raw_topic.offsets_for_time(start)  # The fields are learned from all records that the follower gets.
+            start = topic.offsets_for_time(start)  # The fields are learned from all records that the follower gets.
         chunks = ChunkFollower(raw_topic, start)
     else:
         chunks = from_batches(raw_topic.batches(start=start, until=until))
