@@ -17,6 +17,7 @@ Modules:
     suspects         what follows a crash
     timeouts         what follows a timeout
     control          lets other threads cancel calls
+    log_writer       runs the program's log handlers in another thread
     lifetime         ends a pool with its program
 
     messages         what the supervisor and a worker send each other

@@ -2,20 +2,19 @@
 
 Many programs configure logging under `if __name__ == "__main__":`, which workers do not run. If the program has any
 handler, its workers therefore adopt its levels, and send it each log record for which they have no handler themselves.
+A logger that the program has silenced is silent in the workers too, whichever handlers they use.
 
 `logging.basicConfig` does nothing once the root logger has a handler. So that a lifespan can still call it, the
 `Forwarder` is only the handler of last resort until the lifespan has started.
 """
 
 import logging
-import traceback
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import has_handlers
 from kafkalite.system import lifecycle
-from kafkalite.workers.messages import ForwardedLog
+from kafkalite.workers.messages import ForwardedLog, LoggerSettings, LogSettings
 from kafkalite.workers.supervisor_link import SupervisorLink
 
 FAILURE_LOGGER: Final = "kafkalite.workers"
@@ -27,39 +26,40 @@ _PLAIN_TYPES: Final = (str, int, float, bool, type(None))
 
 def handlers_of(logger: logging.Logger) -> Iterator[logging.Handler]:
     """Yield the handlers that write a logger's records in this process."""
-    for handler in logger.handlers:
+    for handler in _all_handlers_of(logger):
         if not isinstance(handler, logging.NullHandler | Forwarder):
             yield handler
+
+
+def _all_handlers_of(logger: logging.Logger) -> Iterator[logging.Handler]:
+    yield from logger.handlers
     if logger.propagate and logger.parent is not None:
-        yield from handlers_of(logger.parent)
+        yield from _all_handlers_of(logger.parent)
 
 
 # In the supervisor
 
 
-def levels_for_workers() -> dict[str, int] | None:
-    """Return the levels of this program's loggers by name, or None if it has no handler to forward records to."""
-    if not has_handlers():
-        return None
+def settings_for_workers() -> LogSettings:
+    """Return how this program has configured its loggers."""
     loggers = [logging.root, *logging.root.manager.loggerDict.values()]
-    levels = {logger.name: logger.level for logger in loggers if isinstance(logger, logging.Logger) and logger.level}
-    return levels | {logging.root.name: logging.root.level}
+    settings = [_settings_of(logger) for logger in loggers if isinstance(logger, logging.Logger)]
+    changed = [one for one in settings if one != LoggerSettings(one.name) or one.name == logging.root.name]
+    return LogSettings(has_handlers(), logging.root.manager.disable, changed)
+
+
+def _settings_of(logger: logging.Logger) -> LoggerSettings:
+    is_detached = not logger.propagate and not any(handlers_of(logger))
+    has_null_handler = any(isinstance(handler, logging.NullHandler) for handler in logger.handlers)
+    return LoggerSettings(logger.name, logger.level, logger.disabled, is_detached, has_null_handler)
 
 
 def write(message: ForwardedLog) -> None:
-    """Pass a worker's record to this program's handlers. An error in the program's logging does not stop the pool."""
-    try:
-        _write(message)
-    except Exception:  # noqa: BLE001  (factories, filters and handlers are the application's code)
-        interrupts.reraise()
-        traceback.print_exc()
-
-
-def _write(message: ForwardedLog) -> None:
+    """Pass a worker's record to this program's handlers."""
     attributes = message.attributes
     logger = logging.getLogger(attributes["name"])
     level = attributes["levelno"]
-    if level <= logger.manager.disable:
+    if logger.disabled or level <= logger.manager.disable:
         return
 
     record = logger.makeRecord(
@@ -75,7 +75,7 @@ def _write(message: ForwardedLog) -> None:
         if isinstance(verdict, logging.LogRecord):  # Since Python 3.12, a filter may replace the record.
             record = verdict
 
-    handlers = list(handlers_of(logger))
+    handlers = list(_all_handlers_of(logger))
     if not handlers and logging.lastResort is not None:
         handlers = [logging.lastResort]
 
@@ -134,17 +134,34 @@ def _plain(value: Any, depth: int = 0) -> Any:
     return str(value)
 
 
-def begin_forwarding(link: SupervisorLink, levels: dict[str, int] | None) -> None:
-    """Adopt the supervisor's levels and forward records, unless the worker's imports have configured logging."""
-    if levels is None or logging.root.handlers:
-        return
+def adopt(link: SupervisorLink, settings: LogSettings) -> None:
+    """Silence what the program has silenced. Forward records, unless the worker's imports have configured logging."""
+    is_forwarding = settings.has_handlers and not logging.root.handlers
+    logging.disable(max(settings.disabled_level, logging.root.manager.disable))
+    for logger_settings in settings.loggers:
+        _adopt_logger(logger_settings, is_forwarding=is_forwarding)
+    if is_forwarding:
+        logging.lastResort = Forwarder(link)
 
-    for name, level in levels.items():
-        logger = logging.getLogger(name)
-        default_level = logging.WARNING if logger is logging.root else logging.NOTSET
-        if logger.level == default_level:
-            logger.setLevel(level)
-    logging.lastResort = Forwarder(link)
+
+def _adopt_logger(settings: LoggerSettings, *, is_forwarding: bool) -> None:
+    logger = logging.getLogger(settings.name)
+    if logger is logging.root:
+        # A worker that uses its own handlers becomes quieter with the program, but not more verbose.
+        adopts_level = logger.level == logging.WARNING and (is_forwarding or settings.level > logging.WARNING)
+    else:
+        adopts_level = logger.level == logging.NOTSET
+    if adopts_level:
+        logger.setLevel(settings.level)
+
+    if settings.is_disabled:
+        logger.disabled = True
+    if settings.is_detached:
+        logger.propagate = False
+
+    # A `NullHandler` keeps records from the handler of last resort, which the `Forwarder` is at first.
+    if settings.has_null_handler and not is_forwarding and not logger.handlers:
+        logger.addHandler(logging.NullHandler())
 
 
 def end_startup() -> None:

@@ -73,6 +73,27 @@ class Handling(NamedTuple):
         return position_text(record[:3])
 
 
+class LoggerSettings(NamedTuple):
+    """How the supervisor's program has configured one logger."""
+
+    name: str
+    level: int = 0
+    is_disabled: bool = False
+    is_detached: bool = False
+    """Whether it neither propagates its records, nor has a handler that writes them."""
+    has_null_handler: bool = False
+
+
+class LogSettings(NamedTuple):
+    """How the supervisor's program has configured logging."""
+
+    has_handlers: bool = False
+    """Whether the supervisor takes a `ForwardedLog`."""
+    disabled_level: int = 0
+    """The argument of `logging.disable`."""
+    loggers: Sequence[LoggerSettings] = ()
+
+
 class Job(NamedTuple):
     """Everything that a worker needs to know. A share group has no settings or callbacks."""
 
@@ -93,8 +114,7 @@ class Job(NamedTuple):
     """With until="end": the end offsets, in the pool's current lap, of the partitions that had records."""
     compacted_topics: frozenset[str] = frozenset()
     """With until="end": the topics whose handled records the worker reports."""
-    log_levels: dict[str, int] | None = None
-    """The levels of the supervisor's loggers, or None if it takes no `ForwardedLog`."""
+    log_settings: LogSettings = LogSettings()
 
     def attempt_info(
         self, position: RecordPosition, number: int, records: Sequence[Record[Any, Any]] = ()

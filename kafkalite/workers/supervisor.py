@@ -12,7 +12,8 @@ A worker that crashes is restarted after a delay. A worker is retired if it has 
 reserved for one record for too long (`suspects`). Its replacement starts at once, unless `workers` old processes are
 still running.
 
-Everything happens in rounds of one thread, at least every `TICK_SECONDS` while the pool is busy.
+Everything happens in rounds of one thread, at least every `TICK_SECONDS` while the pool is busy. Only the program's
+log handlers run in another thread (`log_writer`).
 
 The group `has_exclusive_partitions` if it is a consumer group, and not if it is a share group.
 """
@@ -44,6 +45,7 @@ from kafkalite.workers.history import PartitionHistory
 from kafkalite.workers.in_flight import Call
 from kafkalite.workers.lifetime import Lifetime
 from kafkalite.workers.lineage import Lineage, PoolStatus
+from kafkalite.workers.log_writer import LogWriter
 from kafkalite.workers.messages import EndsRequest, HistoryRequest, Job, RecordPosition, Request, Turn, TurnRequest
 from kafkalite.workers.process import WorkerProcess
 from kafkalite.workers.reporting import give_up, stand_in, warn_of_missing_sentry_integration
@@ -137,9 +139,23 @@ class Supervisor:
         descriptors.fill_standard()
         self._orphans = init_process.Orphans()
         self._reaper = _new_reaper()
+        self._log_writer = LogWriter()
 
     def run(self) -> PoolStatus:
-        """Run until all workers have exited."""
+        """Run until all workers have exited, and their log records are written."""
+        with self._log_writer:
+            self._run_rounds()
+
+        if self._hooks.watch is not None:
+            self._hooks.watch(self.status())
+        if self._failure is not None:
+            raise self._failure
+        if self._signals and self._hooks.until is not None and not self._has_reached_end:
+            _log.warning("the pool was stopped before the end of its topics: records may be left unprocessed")
+            raise _interruption(self._signals[0])
+        return self.status()
+
+    def _run_rounds(self) -> None:
         try:
             warn_of_missing_sentry_integration()
             with recording_signals(self._signals):
@@ -151,15 +167,6 @@ class Supervisor:
         finally:
             self._kill_all()
             self._reaper.close()
-
-        if self._hooks.watch is not None:
-            self._hooks.watch(self.status())
-        if self._failure is not None:
-            raise self._failure
-        if self._signals and self._hooks.until is not None and not self._has_reached_end:
-            _log.warning("the pool was stopped before the end of its topics: records may be left unprocessed")
-            raise _interruption(self._signals[0])
-        return self.status()
 
     def status(self) -> PoolStatus:
         """Return the pool's current state."""
@@ -185,6 +192,8 @@ class Supervisor:
             self._fill(lineage)
         self._update_reaper()
 
+        if self._log_writer.is_behind():
+            clock.sleep(TICK_SECONDS)
         has_events = self._wait_for_events()
         for process in self._processes():
             # An exit causes no event if a child of the worker still has its pipes.
@@ -264,8 +273,8 @@ class Supervisor:
 
         # A replacement must not fence an old process, which still commits its other attempts.
         transactional_id = f"{self._transactional_prefix}-{lineage.number}-{lineage.replacements}"
-        log_levels = forwarded_logs.levels_for_workers()
-        return self._job._replace(settings=settings, transactional_id=transactional_id, log_levels=log_levels)
+        log_settings = forwarded_logs.settings_for_workers()
+        return self._job._replace(settings=settings, transactional_id=transactional_id, log_settings=log_settings)
 
     def _update_reaper(self) -> None:
         """Tell the reaper how long each worker could continue if this process were killed now."""
@@ -404,7 +413,7 @@ class Supervisor:
                     message.level, "worker %d: %s", process.number, message.text, is_essential=message.is_essential
                 )
             case messages.ForwardedLog():
-                forwarded_logs.write(message)
+                self._log_writer.add_forwarded(message)
             case messages.Failed():
                 self._handle_failure(message)
             case messages.MaxJobsReached():

@@ -124,7 +124,7 @@ def _load_and_run(link: SupervisorLink, pickled_job: bytes, runner: asyncio.Runn
     """Unpickle the job, which imports the handler. Then open the store, and process records until the end."""
     with _failing_the_pool(link, "a worker cannot load its handler"):
         job, interceptors = pickle.loads(pickled_job)  # noqa: S301  (as above)
-    forwarded_logs.begin_forwarding(link, job.log_levels)
+    forwarded_logs.adopt(link, job.log_settings)
     interception.adopt(interceptors)
 
     with Store(Handle(job.connect(), read_only=False)) as store:

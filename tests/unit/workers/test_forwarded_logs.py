@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kafkalite.workers import forwarded_logs
+from kafkalite.workers.log_writer import LogWriter
 from kafkalite.workers.messages import ForwardedLog
 
 
@@ -83,6 +84,7 @@ def test_an_error_of_a_filter_is_printed(logger: logging.Logger, capsys: pytest.
     message = logged_in_worker(logger, "declined")
     logger.addFilter(lambda record: vars(record)["request_id"])
 
-    forwarded_logs.write(message)
+    with LogWriter() as writer:
+        writer.add_forwarded(message)
 
     assert "KeyError: 'request_id'" in capsys.readouterr().err
