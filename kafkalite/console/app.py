@@ -66,6 +66,7 @@ def app(store: kafkalite.Store, target: str, token: str, *, write: bool, config:
 
     reads: list[Operation] = [
         about,
+        live.status,
         live.overview,
         live.brokers,
         prepare_sql,

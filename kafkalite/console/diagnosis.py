@@ -1,8 +1,8 @@
-"""Why a group is behind, in the words that the command line and the console both show."""
+"""Why a group is behind, and what depends on a group or a topic, as the command line and the console both say it."""
 
 from typing import Final
 
-from kafkalite import GroupInfo, GroupMember, GroupPartition
+from kafkalite import GroupInfo, GroupMember, GroupPartition, Store
 
 MAX_NAMED: Final = 5
 """How many members, partitions or records the hints name."""
@@ -94,3 +94,26 @@ def _retry_hint(partition: GroupPartition) -> str:
     if partition.error is None:
         return f"{record} failed in attempt {partition.failed_attempts}. For the error, see the members' logs."
     return f"{record} failed in attempt {partition.failed_attempts}: {partition.error}. For details, see the log."
+
+
+def resend_warning_for_group(store: Store, group: str) -> str | None:
+    """Return what a change of this group does to dead letters, if `resend` keeps its progress in it."""
+    topic = group.removeprefix("resend-")
+    if topic == group or topic not in store.topics():
+        return None
+    return (
+        f"The group {group!r} records which dead letters of {topic.removesuffix('.skipped')!r} were resent. "
+        "If it is deleted or reset, letters that were already resent may be offered and resent again. A reset may also "
+        "hide letters that are waiting."
+    )
+
+
+def resend_warning_for_topic(store: Store, topic: str) -> str | None:
+    """Return what the deletion of this topic's records does to dead letters, if `resend` keeps its state in it."""
+    letters = topic.removesuffix(".skipped")
+    if letters == topic or letters not in store.topics():
+        return None
+    return (
+        f"The topic {topic!r} lists the dead letters of {letters!r} that were skipped when others were resent. "
+        "Without its records, those letters are no longer offered, and cannot be resent."
+    )

@@ -58,6 +58,7 @@ class GroupOperations:
         return {
             "state": diagnosis.status(info),
             "hints": diagnosis.hints(info),
+            "resend_warning": diagnosis.resend_warning_for_group(self._store, group),
             "type": info.type,
             "assignor": info.assignor,
             "members": len(info.members),

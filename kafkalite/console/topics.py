@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Any, Final
 
 import kafkalite
+from kafkalite.console import diagnosis
 from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, render
 from kafkalite.console.groups import lag_of
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
@@ -67,6 +68,7 @@ class TopicOperations:
             "group_count": None if snapshot is None else len(groups),
             "groups": groups[:MAX_NAMED_GROUPS],
             "uncommitted": hidden,
+            "resend_warning": diagnosis.resend_warning_for_topic(self._store, topic),
             "scheduled": handle.scheduled_count(),
         }
 

@@ -218,6 +218,8 @@ def seek(
         for topic in topics or sorted({partition.topic for partition in known}):
             offsets = offsets_at(get_topic(opened, topic), position, partitions)
             new_offsets |= {kafkalite.TopicPartition(topic, number): offset for number, offset in offsets.items()}
+        if warning := diagnosis.resend_warning_for_group(opened, name):
+            output.print_message(warning)
         if not dry_run:
             opened.admin.alter_offsets(name, new_offsets)
 
@@ -293,6 +295,8 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
     with open_store(store, write=True) as opened:
 
         def delete_group(name: str) -> str:
+            if warning := diagnosis.resend_warning_for_group(opened, name):
+                output.print_message(warning)
             if not is_confirmed(f"Delete group {name!r} and its offsets?", yes=yes):
                 return "kept"
             opened.admin.delete_group(name)

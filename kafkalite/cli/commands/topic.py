@@ -27,6 +27,7 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import PositionSpec, PositionType, offsets_at
 from kafkalite.cli.progress_bar import progress_callback
+from kafkalite.console import diagnosis
 from kafkalite.stats import PartitionStats
 
 SHOWN_SCHEDULED: Final = 20
@@ -368,6 +369,8 @@ def trim(
             total = counts.total(trimmed)
             # Offsets are records only where no record between them has been removed.
             amount = output.plural(offsets, "record" if total.records == total.offsets else "offset")
+            if warning := diagnosis.resend_warning_for_topic(opened, name):
+                output.print_message(warning)
             if not is_confirmed(f"Delete the oldest {amount} of topic {name!r}?", yes=yes):
                 return "kept"
             handle.delete_records(before)
@@ -412,6 +415,8 @@ def delete(store: str, names: Sequence[str], *, yes: bool, as_json: bool) -> Non
 
         def delete_topic(name: str) -> str:
             get_topic(opened, name)
+            if warning := diagnosis.resend_warning_for_topic(opened, name):
+                output.print_message(warning)
             if not yes and is_interactive():
                 total = counts.total(counts.partitions_of(opened, [name]))
                 if not click.confirm(f"Delete topic {name!r} and its {total}?", err=True):

@@ -2,6 +2,7 @@
 import { button, h } from "./dom.js";
 
 const TOAST_MS = 6000;
+const UNSEEN_MS = 500; // nobody has read a dialog sooner than this
 const toast = document.getElementById("toast");
 let timer = null;
 
@@ -11,6 +12,20 @@ export function notify(text) {
   timer = setTimeout(() => {
     toast.textContent = "";
   }, TOAST_MS);
+}
+
+// If the first click of a double click has opened a dialog, the second lands on whichever of its buttons is there.
+function ignoreRestOfDoubleClick(dialog) {
+  function onClick(event) {
+    if (event.detail > 1) {
+      event.preventDefault();
+      event.stopPropagation();
+    } else {
+      dialog.removeEventListener("click", onClick, true);
+    }
+  }
+
+  dialog.addEventListener("click", onClick, true);
 }
 
 // Opens a modal dialog, which removes itself when it is closed.
@@ -32,6 +47,7 @@ export function openDialog(title, className, ...children) {
     children,
   );
   dialog.addEventListener("close", () => dialog.remove());
+  ignoreRestOfDoubleClick(dialog);
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
@@ -57,6 +73,12 @@ export function ask({ title, body, action, isDestructive = false, submit = () =>
   focused.focus();
   let running = Promise.resolve(false);
 
+  // A second tap or Enter does not count as a double click, so it is recognized by its time.
+  confirm.ariaDisabled = "true";
+  setTimeout(() => {
+    confirm.ariaDisabled = null;
+  }, UNSEEN_MS);
+
   async function run() {
     confirm.disabled = true;
     cancel.disabled = true;
@@ -81,12 +103,14 @@ export function ask({ title, body, action, isDestructive = false, submit = () =>
   };
   form.onsubmit = (event) => {
     event.preventDefault();
-    running = run();
+    if (!confirm.ariaDisabled) running = run();
   };
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => resolve(running));
   });
 }
+
+export const warning = (text) => text && h("p", { className: "alert" }, text);
 
 export const facts = (...items) =>
   h(

@@ -1,7 +1,7 @@
 // The list of groups, the page of one group, and the reset of its offsets.
 import { request } from "./api.js";
 import { Chart } from "./chart.js";
-import { ask, facts, notify } from "./dialog.js";
+import { ask, facts, notify, warning } from "./dialog.js";
 import {
   badge,
   button,
@@ -20,7 +20,7 @@ import {
   timeInput,
 } from "./dom.js";
 import { count, duration, names, plural, rate } from "./format.js";
-import { listing } from "./listing.js";
+import { listing, outageAlert } from "./listing.js";
 
 const POSITIONS = [
   ["earliest", "the earliest offset"],
@@ -73,9 +73,9 @@ export function groupList(route, topic, onLoad) {
   return listing(route, "groups", {
     args: () => ({ topic }),
     searchLabel: "Find a group",
-    columns: () => [
+    columns: ({ status }) => [
       ["Group", (row) => link("groups", row.group), "name", "group"],
-      ["State", (row) => stateBadge(row.state), "", "state"],
+      ["State", (row) => stateBadge(status.error ? "Unknown" : row.state), "", "state"],
       ["Type", (row) => row.type, "wide", "type"],
       ["Members", (row) => count(row.members), "number wide", "members"],
       [topic ? "Lag in this topic" : "Lag", (row) => (row.partitions ? count(row.lag) : null), "number", "lag"],
@@ -140,25 +140,37 @@ function showGroup(container, route, group) {
   const hints = h("div");
   const offsets = panel("Offsets", offsetList(route, group));
   const members = panel("Members", memberList(route, group));
-  container.append(heading(group, ["Groups", "#groups"], actions), summary, hints, lag.element, offsets, members);
+  let latest = null;
+  let hasOutage = false;
+  const outage = outageAlert(route, (isDown) => {
+    hasOutage = isDown;
+    if (latest) drawSummary(latest);
+  });
+  const title = heading(group, ["Groups", "#groups"], actions);
+  container.append(title, outage, summary, hints, lag.element, offsets, members);
+
+  function drawSummary(info) {
+    patch(
+      summary,
+      tiles(
+        {
+          State: stateBadge(hasOutage ? "Unknown" : info.state),
+          Type: info.type,
+          Members: count(info.members),
+          Lag: info.partitions ? count(info.lag) : null,
+          Assignor: info.assignor || null,
+        },
+        "facts",
+      ),
+    );
+  }
 
   route.poll(
     "group",
     () => ({ group }),
     (info) => {
-      patch(
-        summary,
-        tiles(
-          {
-            State: stateBadge(info.state),
-            Type: info.type,
-            Members: count(info.members),
-            Lag: info.partitions ? count(info.lag) : null,
-            Assignor: info.assignor || null,
-          },
-          "facts",
-        ),
-      );
+      latest = info;
+      drawSummary(info);
       patch(hints, info.hints.length > 0 && panel("Why it is behind", facts(...info.hints)));
       patch(
         actions,
@@ -188,6 +200,7 @@ function remove(route, group, info) {
     isDestructive: true,
     body: [
       membersWarning(info),
+      warning(info.resend_warning),
       facts(
         `This deletes its offsets in ${plural(info.partitions, "partition")}${topics}.`,
         "A consumer that joins it again starts as in a new group, and may process records again or skip some.",
@@ -267,6 +280,7 @@ function confirmReset(route, group, info, changes) {
     isDestructive: true,
     body: [
       membersWarning(info),
+      warning(info.resend_warning),
       facts(
         repeated > 0 && `The group goes back by ${plural(repeated, "offset")}, and processes their records again.`,
         skipped > 0 && `The group skips ${plural(skipped, "offset")}, and never processes their records.`,

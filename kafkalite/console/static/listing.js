@@ -87,6 +87,21 @@ export function listing(
   return h("div", {}, (search || tools) && h("div", { className: "toolbar" }, search, tools), body);
 }
 
+// Returns an element that says so while the store does not respond. A screen's own requests may then wait for minutes,
+// and leave its last numbers in place. `onStatus` is told whether there is an outage.
+export function outageAlert(route, onStatus) {
+  const element = h("div");
+  route.poll(
+    "status",
+    () => ({}),
+    (status) => {
+      patch(element, status.error && sampleStatus(status));
+      onStatus?.(Boolean(status.error));
+    },
+  );
+  return element;
+}
+
 // Returns a message if the numbers on a screen are missing or old.
 export function sampleStatus(status) {
   if (!status) return null;

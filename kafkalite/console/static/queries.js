@@ -3,7 +3,7 @@ import { request } from "./api.js";
 import { ask, copyButton, facts, notify, openDialog } from "./dialog.js";
 import { badge, code, h, heading, link, note, panel, tiles } from "./dom.js";
 import { count } from "./format.js";
-import { listing } from "./listing.js";
+import { listing, outageAlert } from "./listing.js";
 
 const statusBadge = ({ status }) =>
   badge(status === "new" ? "not started" : status, { failed: "bad", new: "neutral" }[status]);
@@ -37,7 +37,7 @@ export function show(container, route) {
     code("kafkalite serve --sql"),
     " is running. Select one to see its SQL.",
   );
-  container.append(heading("Persistent queries"), panel(null, list, footnote));
+  container.append(heading("Persistent queries"), outageAlert(route), panel(null, list, footnote));
 }
 
 function open(route, query) {

@@ -3,6 +3,7 @@ import { request } from "./api.js";
 import { ask, copyButton, facts, notify, openDialog } from "./dialog.js";
 import { badge, button, code, empty, h, heading, href, input, note, panel, patch, table, tiles } from "./dom.js";
 import { count, formatTime, plural } from "./format.js";
+import { outageAlert } from "./listing.js";
 import { showError } from "./route.js";
 
 const TITLES = { FAILED: "Failed", READY: "Ready", RUNNING: "Running", SUCCESSFUL: "Successful" };
@@ -46,7 +47,8 @@ export function show(container, route) {
       route.refresh();
     },
   });
-  container.append(heading("Tasks"), tabs, panel(null, h("div", { className: "toolbar" }, search, tools), list));
+  const toolbar = h("div", { className: "toolbar" }, search, tools);
+  container.append(heading("Tasks"), outageAlert(route), tabs, panel(null, toolbar, list));
 
   route.poll("tasks", () => ({ status, prefix: route.path[1] ?? "", name: route.get("name") }), draw);
 

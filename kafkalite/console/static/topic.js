@@ -1,7 +1,7 @@
 // The page of a topic: its summary, its tabs, and the dialogs that change or delete it.
 import { request } from "./api.js";
 import { showDeadLetters } from "./dead_letters.js";
-import { ask, facts, notify } from "./dialog.js";
+import { ask, facts, notify, warning } from "./dialog.js";
 import {
   badge,
   bar,
@@ -23,7 +23,7 @@ import {
 import { count, duration, formatTime, names, plural, rate, size } from "./format.js";
 import { groupList } from "./groups.js";
 import { rendered } from "./highlight.js";
-import { listing } from "./listing.js";
+import { listing, outageAlert } from "./listing.js";
 import { append, showRecords } from "./records.js";
 import { showError } from "./route.js";
 import { showSchemasOf } from "./schemas.js";
@@ -69,7 +69,8 @@ export function show(container, route) {
     patch(tabs, links);
   }
 
-  container.append(heading(name, ["Topics", "#topics"], actions), summary, tabs, content);
+  const outage = tab === "groups" ? "" : outageAlert(route); // The list of groups has an alert of its own.
+  container.append(heading(name, ["Topics", "#topics"], actions), outage, summary, tabs, content);
   drawTabs();
   route.poll(
     "topic",
@@ -137,6 +138,7 @@ async function remove(route, name) {
           `its offsets in ${plural(info.group_count, "group")}: ${names(info.groups, info.group_count)}`,
         info.group_count === null && "its offsets in all groups",
       ),
+      warning(info.resend_warning),
       name.startsWith("_") &&
         h(
           "p",

@@ -111,7 +111,8 @@ function create(route) {
       await request("create_topic", {
         topic: name.value.trim(),
         partitions: partitions.valueAsNumber,
-        settings: Object.fromEntries(settings),
+        // "Forever" must be sent too, because Apache Kafka's default is seven days.
+        settings: { "retention.ms": "-1", ...Object.fromEntries(settings) },
       });
       notify(`Created the topic ${name.value.trim()}.`);
       route.go(["topics", name.value.trim()]);

@@ -194,3 +194,12 @@ def test_lag_is_the_same_everywhere(run: Run, orders: Path) -> None:
     lines = [line.split() for line in run("group", "describe", "-s", orders, "billing").stdout.splitlines()]
     assert ["lag", "1"] in lines
     assert [line[4] for line in lines if line[:1] == ["orders"]] == ["1", "-"]
+
+
+def test_deleting_the_state_of_resend_warns(run: Run, orders: Path) -> None:
+    with kafkalite.connect(orders) as store:
+        store.topic("orders.skipped")
+        store.admin.alter_offsets("resend-orders", {kafkalite.TopicPartition("orders", 0): 1})
+
+    assert "resent again" in run("group", "delete", "-s", orders, "resend-orders").stderr
+    assert "no longer offered" in run("topic", "delete", orders, "orders.skipped").stderr
