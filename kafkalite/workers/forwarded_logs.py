@@ -143,6 +143,9 @@ def adopt(link: SupervisorLink, settings: LogSettings) -> None:
     if is_forwarding:
         logging.lastResort = Forwarder(link)
 
+    # If the worker has no handler for a failure, the supervisor logs it, so Python must not print it here too.
+    logging.getLogger(FAILURE_LOGGER).addHandler(logging.NullHandler())
+
 
 def _adopt_logger(settings: LoggerSettings, *, is_forwarding: bool) -> None:
     logger = logging.getLogger(settings.name)
