@@ -6,7 +6,7 @@ By then, the program may have changed or reused its objects. The thread sends th
 import sys
 import weakref
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from typing import Any, Final
 
 from kafkalite.api.topic import Topic
@@ -57,11 +57,20 @@ def serialize_record(topic: Topic[Any, Any] | str, arguments: dict[str, Any]) ->
     }
 
 
-def serialize_records(topic: Topic[Any, Any] | str, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Return the keyword arguments of `send_many` for the topic's raw handle."""
+def serialize_records(
+    topic: Topic[Any, Any] | str, arguments: dict[str, Any], check: Callable[[int], None]
+) -> dict[str, Any]:
+    """Return the keyword arguments of `send_many` for the topic's raw handle. `check` is as in `bulk.read_all`."""
     columns = [arguments[name] for name in COLUMN_NAMES]
-    reader = chunk_reader(topic, columns, sys.maxsize, sys.maxsize)
-    reader.fill_chunk()
+    reader: ChunkReader
+    if bulk.has_lazy_column(columns):
+        reader = LazyReader(topic, columns, bulk.MAX_STEP_RECORDS, bulk.CHECKED_BYTES)
+        while not reader.is_exhausted:
+            reader.fill_chunk()
+            check(reader.byte_count + reader.record_count)
+    else:
+        reader = chunk_reader(topic, columns, sys.maxsize, sys.maxsize)
+        reader.fill_chunk()
     return arguments | dict.fromkeys(COLUMN_NAMES) | reader.pop_chunk()
 
 

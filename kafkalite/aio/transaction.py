@@ -444,7 +444,7 @@ class Transaction(metaclass=AnswersHabits):
         return self._add(
             self._sync.send_many,
             topic,
-            serialize_records,
+            partial(serialize_records, check=self._sync._batches.check_room),
             values=values,
             keys=keys,
             partition=partition,

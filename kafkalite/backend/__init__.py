@@ -8,6 +8,7 @@ Modules:
     topic_state       a topic's state, and the rules for its name and partitions
     encoder           turns users' records into sealed batches
     operation         an atomic commit as a value
+    commit_limit      the limit on its size
     scheduled         the stored form of a scheduled record
 
     catch_up          reads a compacted topic to its end while the cleaner runs

@@ -7,19 +7,24 @@ read record by record, and each record is sent before the next one is read. No r
 producer's batch, where `linger_ms`, `buffer_memory` and the groups account for it.
 """
 
-from collections.abc import Iterable, Iterator, MappingView, Sequence
+from collections.abc import Callable, Iterable, Iterator, MappingView, Sequence
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
-from kafkalite.backend.encoder import checked_column
+from kafkalite.backend.encoder import TopicEncoder, checked_column, header_tuple
+from kafkalite.config import MIB
 from kafkalite.errors import ConfigError
-from kafkalite.formats.serde import BatchSerde, serialize_column
+from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.records.native import HeaderTuple
+from kafkalite.formats.serde import BatchSerde, SerializedColumn, serialize_column
 from kafkalite.model import Raw
 from kafkalite.runtime.log import plural
 
 FIRST_STEP_RECORDS: Final = 8
 MAX_STEP_RECORDS: Final = 256
 """A value's size is unknown until it is serialized, so a chunk grows in steps of at most this many values."""
+CHECKED_BYTES: Final = MIB
+"""About how much of a lazy column is read between two checks of a commit's size."""
 
 Column = Iterable[Any] | None
 Row = tuple[Any, Any, Any, Any]
@@ -95,12 +100,31 @@ def read_chunks(columns: Sequence[Column], serde: BatchSerde[Any], max_records: 
         first_index += len(raw_values)
 
 
-def read_all(values: Iterable[Any], other_columns: Sequence[Column]) -> list[Any]:
-    """Return the values and the other columns as lists, for `append_many`. Their lengths remain to be compared."""
-    values = list(checked_column(values))
-    # One extra entry is enough to show that a column is too long, even if it is endless.
-    other_lists = [_next_entries(_iterate(column), len(values) + 1) for column in other_columns]
-    return [values, *other_lists]
+def read_all(columns: Sequence[Column], encoder: TopicEncoder[Any, Any], check: Callable[[int], None]) -> list[Any]:
+    """Return the columns of one commit as lists, with serialized keys and values. Their lengths remain to be compared.
+
+    `check` gets the uncompressed size of the records so far, in bytes. It raises in order to stop the reading.
+    """
+    values = SerializedColumn()
+    keys = SerializedColumn()
+    headers: list[HeaderTuple] = []
+    timestamps_ms: list[int] = []
+    size = 0
+    for chunk in read_chunks(columns, encoder.value_serde, MAX_STEP_RECORDS, CHECKED_BYTES):
+        raw_keys = serialize_column(encoder.key_serde, chunk.keys or (), "keys", chunk.first_index)
+        header_tuples = list(map(header_tuple, chunk.headers or ()))
+        values += chunk.raw_values
+        keys += raw_keys
+        headers += header_tuples
+        timestamps_ms += chunk.timestamps_ms or ()
+
+        size += len(chunk.raw_values)  # Even an empty record takes a byte, so that no endless generator fits.
+        size += sum(map(len, filter(None, chunk.raw_values + raw_keys)))
+        size += sum(record_size(None, None, pairs) for pairs in header_tuples)
+        check(size)
+
+    lists = (values, keys, headers, timestamps_ms)
+    return [None if column is None else entries for column, entries in zip(columns, lists, strict=True)]
 
 
 def _iterate(column: Column) -> Iterator[Any] | None:

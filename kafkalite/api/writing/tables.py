@@ -28,6 +28,8 @@ from kafkalite.runtime.log import warn_caller
 COMMIT_ROWS: Final = 10_000
 COMMIT_BYTES: Final = 8 * 1024 * 1024
 """The approximate limit on the rows of one commit, measured in Arrow's format."""
+MAX_GROWTH: Final = 16
+"""How many times as large as in Arrow's format rows are expected to be as records, which repeat the column names."""
 
 UNKNOWN_TYPE: Final = UNKNOWN.name
 """The stored type of a column whose type SQL must infer from the values."""
@@ -56,8 +58,15 @@ class TableRows:
     """The rows of a table, as the keys and values that a topic's serdes take. Iteration yields one commit at a time."""
 
     def __init__(
-        self, table: Any, key: str | None, timestamp: str | None, serdes: Sequence[BatchSerde[Any]], topic: TopicState
+        self,
+        table: Any,
+        key: str | None,
+        timestamp: str | None,
+        serdes: Sequence[BatchSerde[Any]],
+        topic: TopicState,
+        max_commit_bytes: int,
     ) -> None:
+        self._commit_bytes = min(COMMIT_BYTES, max_commit_bytes // MAX_GROWTH)
         self._topic_name = topic.name
         self._key_format, self._value_format = topic.formats
         self._reader = _open_table(table)
@@ -75,7 +84,7 @@ class TableRows:
 
     def __iter__(self) -> Iterator[Rows]:
         for batch in self._reader:
-            rows_within_size = COMMIT_BYTES * len(batch) // max(1, batch.nbytes)
+            rows_within_size = self._commit_bytes * len(batch) // max(1, batch.nbytes)
             rows_per_commit = max(1, min(COMMIT_ROWS, rows_within_size))
             for start in range(0, len(batch), rows_per_commit):
                 yield self._convert(batch.slice(start, rows_per_commit))

@@ -61,9 +61,8 @@ class TransactionBatches:
             self.look_up_limit()
         if self.bytes + added_bytes > self.safe_bytes:
             raise RecordTooLargeError(
-                f"the transaction has {self.bytes} bytes, and {added_bytes + MAX_OVERHEAD} more would exceed the "
-                f"store's max_commit_bytes={self.safe_bytes + MAX_OVERHEAD}: commit it in parts, or raise the limit "
-                "with store.alter()"
+                f"the transaction has {self.bytes} bytes, and {added_bytes + MAX_OVERHEAD} more would exceed "
+                f"{self._writer.describe_commit_limit()}"
             )
 
     def builder(self, encoder: TopicEncoder[Any, Any], owner: BuilderOwner) -> BatchBuilder:

@@ -23,8 +23,19 @@ Terms:
 From `formats` this package borrows raw and format, and from Pydantic, model.
 """
 
-from kafkalite.formats.serde.base import BatchSerde, Serde, serialize_column
+from kafkalite.formats.serde.base import BatchSerde, Serde, SerializedColumn, serialize_column
 from kafkalite.formats.serde.spec import optional, resolve, resolve_key
 from kafkalite.formats.serde.typed import JSON, MSGPACK, json
 
-__all__ = ["JSON", "MSGPACK", "BatchSerde", "Serde", "json", "optional", "resolve", "resolve_key", "serialize_column"]
+__all__ = [
+    "JSON",
+    "MSGPACK",
+    "BatchSerde",
+    "Serde",
+    "SerializedColumn",
+    "json",
+    "optional",
+    "resolve",
+    "resolve_key",
+    "serialize_column",
+]

@@ -95,8 +95,14 @@ class BatchSerde(Serde[T], Protocol[T]):
         """Return the value of each element, in a new list."""
 
 
+class SerializedColumn(list[bytes | None]):
+    """Keys or values that their serde has serialized already, in order to measure them."""
+
+
 def serialize_column[T](serde: BatchSerde[T], values: Sequence[T], name: str, first: int) -> list[bytes | None]:
     """Serialize the argument `name` of a call, from its index `first` on. An error names the index of its record."""
+    if type(values) is SerializedColumn:
+        return values
     try:
         return serde.serialize_many(values)
     except SerializationError:

@@ -372,6 +372,9 @@ class KafkaWriter:
     def max_commit_bytes(self) -> int:
         return int(SETTINGS["store"]["max_commit_bytes"].default)
 
+    def describe_commit_limit(self) -> str:
+        return f"the limit of {self.max_commit_bytes()} bytes for one transaction on Apache Kafka: commit it in parts"
+
     def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
         if is_conditional:
             raise unsupported(

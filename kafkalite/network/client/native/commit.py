@@ -22,6 +22,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
+from kafkalite.backend.commit_limit import describe_store_limit
 from kafkalite.backend.operation import new_producer_id
 from kafkalite.backend.protocols import Commit, GroupOffsets, LetterCommit, MemberOffsets
 from kafkalite.errors import (
@@ -127,12 +128,26 @@ class CommitWriter:
 
     def max_commit_bytes(self) -> int:
         """Return the maximum size of one commit. This blocks only if no request has been sent yet."""
+        leader = self._leader()
+        return min(leader.max_commit_bytes, leader.max_request_bytes - REQUEST_OVERHEAD)
+
+    def describe_commit_limit(self) -> str:
+        """Name the lower of the store's limit and the server's, and the remedy."""
+        leader = self._leader()
+        if self.max_commit_bytes() == leader.max_commit_bytes:
+            return describe_store_limit(leader.max_commit_bytes)
+        return (
+            f"the server's socket_request_max_bytes={leader.max_request_bytes}: commit it in parts, or restart the "
+            "server with a higher limit"
+        )
+
+    def _leader(self) -> LeaderInfo:
         retries = Retries(self._connection, DEFAULT_TIMEOUT)
         while (leader := self._connection.leader) is None:
             with retries, self._connection.link(retries.deadline):
                 continue
             retries.wait()
-        return min(leader.max_commit_bytes, leader.max_request_bytes - REQUEST_OVERHEAD)
+        return leader
 
     def validate(self, timestamps_ms: Collection[int], headers: Iterable[HeaderTuple], is_conditional: bool) -> None:
         """Accept everything: the server stores whatever a local store does."""
