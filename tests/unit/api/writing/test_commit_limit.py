@@ -2,9 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from itertools import count
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -12,25 +10,7 @@ import kafkalite
 import kafkalite.aio
 from kafkalite.config import MIB
 from kafkalite.errors import RecordTooLargeError
-
-LARGE = bytes(10_000)
-MAX_TAKEN = 4 * MIB // len(LARGE)
-
-
-def endless(entry: object) -> Iterator[Any]:
-    for taken in count():
-        assert taken < MAX_TAKEN
-        yield entry
-
-
-def append_many(store: kafkalite.Store, **columns: Any) -> None:
-    store.topic("t").append_many(**columns)
-
-
-def send_many(store: kafkalite.Store, **columns: Any) -> None:
-    topic = store.topic("t")
-    with store.transaction() as tx:
-        tx.send_many(topic, **columns)
+from tests.unit.api.writing.commit_limit_kit import LARGE, append_many, endless, send_many
 
 
 @pytest.fixture

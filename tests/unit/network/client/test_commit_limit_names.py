@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.config import MIB
 from kafkalite.errors import RecordTooLargeError
-from tests.unit.api.writing.test_commit_limit import LARGE, append_many, endless, send_many
+from tests.unit.api.writing.commit_limit_kit import LARGE, append_many, endless, send_many
 
 
 def send_each(store: kafkalite.Store, values: Iterator[bytes]) -> None:
