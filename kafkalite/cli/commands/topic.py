@@ -386,9 +386,10 @@ def trim(
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 def delete_key(store: str, names: Sequence[str], key: str, *, yes: bool, as_json: bool) -> None:
-    """Delete all records of a key, including scheduled ones. On a terminal, this asks for confirmation.
+    """Delete all records of a key, including scheduled ones and automatic dead letters.
 
-    The topics need key.index=true. The bytes stay in the store's files until `kafkalite compact --purge`.
+    On a terminal, this asks for confirmation. The topics need key.index=true.
+    The bytes stay in the store's files until `kafkalite compact --purge`.
     """
     with open_store(store, write=True) as opened:
 
