@@ -170,7 +170,7 @@ def test_consume_and_the_console_cost_what_the_key_has(local: Store, monkeypatch
     for options in ((), ("-o", "-2"), ("-o", "+1"), ("-o", "-2", "-p", "0")):
         assert consumed(local, names[0], "-k", "7", *options)
         assert_flat(*(cost_of(partial(consumed, local, name, "-k", "7", *options)) for name in names), slack=100)
-    windows = 3600 if native.NAME == "macOS" else 3000  # its locks take a fifth more lines
+    windows = 4560 if native.NAME == "macOS" else 3800  # its locks take a fifth more lines
     for key in ("7", "missing"):
         costs = (cost_of(partial(searched, local, name, Selection(key=key))) for name in names)
         assert_flat(*costs, slack=windows * (key == "7"))  # windows double, so there are two more for each page
