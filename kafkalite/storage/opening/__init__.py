@@ -4,8 +4,8 @@ The superblock and the locks decide this, under RECOVER, before LMDB is opened:
 
     others have it open                       join them; nothing is rebuilt under them
     alone, closed cleanly, all matches        trust the index
-    alone, open, same boot, mount, inodes     a process crashed: trust the index if the journal has its last commit;
-        and session                           records after that were never acknowledged
+    alone, open, same boot, mount, inodes     a process crashed: trust the index, and refuse a journal that lacks its
+        and session                           last commit; records after that were never acknowledged
     alone, anything else                      rebuild the index from the journal
     nothing there                             create the store; the superblock is written last
 

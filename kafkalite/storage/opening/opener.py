@@ -346,14 +346,14 @@ def _open_unwritable(place: Place, fd: int) -> Opened:
 
 def _trusted_index(place: Place, fd: int, block: Superblock) -> Index | None:
     """Open the store's own index for reading without locks; None if it cannot be used."""
-    # The index of a store without a clean end may need repairs. With hard links, this very process may soon open it for
-    # writing.
-    if not block.has_clean_end or unwritable.linked_file(place):
+    # With hard links, this very process may soon open the index for writing.
+    if unwritable.linked_file(place):
         return None
 
     # The index may be unreadable, or another process may be replacing it.
     with contextlib.suppress(FileNotFoundError, PermissionError):
-        if trusting.is_trusted(place, fd, block):
+        # The index of a store without a clean end may need repairs, but can still show that the journal is damaged.
+        if trusting.is_trusted(place, fd, block) and block.has_clean_end:
             return Index(place.index, read_only=True)
     return None
 

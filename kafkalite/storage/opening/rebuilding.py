@@ -15,13 +15,13 @@ from kafkalite.system import disk, permissions
 def rebuild_index(
     place: Place, fd: int, block: Superblock, steps: memoryview | None = None, *, is_copy: bool = False
 ) -> Superblock:
-    """Rebuild the index: after a power cut from the checkpoint, otherwise from the whole journal.
+    """Rebuild the index: after a power cut or in a live copy from the checkpoint, otherwise from the whole journal.
 
     The index gets its name only when it is complete. Returns the superblock with the new era, without writing it.
     `steps` is the counter in the shared page that shows other processes the progress.
     """
     # These two need the old index's file, so they precede the removal.
-    may_resume = _may_use_checkpoint(place, fd, block)
+    may_resume = _may_use_checkpoint(place, fd, block, is_copy=is_copy)
     reason = _reason_for_rebuild(place, fd, block, is_copy=is_copy)
     remove_index(place)
     if may_resume:
@@ -85,12 +85,13 @@ def rebuild_closed(place: Place) -> None:
     disk.unlink(place.index_superblock)
 
 
-def _may_use_checkpoint(place: Place, fd: int, block: Superblock) -> bool:
-    """Return whether the index is untrusted only because the machine stopped, or the store was copied while open.
+def _may_use_checkpoint(place: Place, fd: int, block: Superblock, *, is_copy: bool) -> bool:
+    """Return whether the index is untrusted only because the machine stopped, or the store looks like a live copy.
 
     Only then may the checkpoint be used. A deleted index needs a scan of the whole journal.
     """
-    has_all_writes = trusting.is_cache_kept(fd, block) and (block.device, block.journal_inode) == disk.identity(fd)
+    is_same_file = (block.device, block.journal_inode) == disk.identity(fd)
+    has_all_writes = trusting.is_cache_kept(fd, block) and is_same_file and not is_copy
     return block.state is SuperblockState.OPEN and not has_all_writes and disk.path_size(place.index) > 0
 
 

@@ -9,7 +9,11 @@ that a new era is due. It counts only for the very clean end that it was made fr
 
 An archive of a running store has files of different moments, and extracting it in place may give them their old inodes.
 So the first process creates the empty file `run/session`, and an open superblock has that file's ctime, which no
-program can restore. If it differs, the store counts as a copy: its index is rebuilt, and its whole journal verified.
+program can restore. If it differs, as it also does after `chown`, the store counts as a copy: its index is rebuilt
+from the checkpoint, and its whole journal verified.
+
+A commit enters the index only after its frames are written. So a kill cannot tear a commit that the index has, and a
+journal that lacks it is damaged (`written_end`).
 """
 
 import contextlib
@@ -24,11 +28,13 @@ from kafkalite.errors import CorruptRecordError, StoreFailedError, StoreVersionE
 from kafkalite.formats.records.checksum import hash_parts
 from kafkalite.storage.index import index
 from kafkalite.storage.index.database import Index
+from kafkalite.storage.index.index import Positions
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk
+from kafkalite.system.shared_page import SharedPage, read_leftover_page
 
 NO_BOOT_ID: Final = bytes(16)
 MAX_DIGESTED_BYTES: Final = 4 * MIB
@@ -38,29 +44,67 @@ DIGEST_CHUNK_BYTES: Final = MIB // 4
 
 
 def is_trusted(place: Place, fd: int, block: Superblock) -> bool:
-    """Return whether the index matches the superblock and the journal, so that it needs no rebuild."""
+    """Return whether the index matches the superblock and the journal, so that it needs no rebuild.
+
+    Raises `CorruptRecordError` if the journal has lost commits that a rebuild would take for a torn write.
+    """
     block = read_index_superblock(place, block) or block
+    positions = _positions_of_own_index(place, fd, block)
+    return positions is not None and _is_journal_end(place, block, positions)
+
+
+def written_end(place: Place, block: Superblock) -> int:
+    """Return the position before which no write can be torn, if a store's processes were only killed; else 0."""
+    is_replica = block.copy != 0
+    if block.has_clean_end or is_replica:
+        return 0
+
+    with disk.opened(place.file, write=False) as fd:
+        positions = _positions_of_own_index(place, fd, block)
+        if positions is None or _is_journal_ahead(place, block, positions.tail, positions.chain):
+            return 0
+    return _written_end(place, block, positions)
+
+
+def _written_end(place: Place, block: Superblock, positions: Positions) -> int:
+    """Return the `written_end` of a store whose index was left by a kill, and has these positions."""
+    page_contents = read_leftover_page(place.run)
+    if not page_contents:
+        return positions.durable
+    with contextlib.closing(SharedPage(None, page_contents)) as page:
+        flushed_end, flush_due_ns = page.flush_state()
+
+    # Unflushed frames are only in the page cache. A flush that failed, or did not finish, may have dropped them.
+    may_have_failed = positions.flush_failed or flush_due_ns
+    # So may a disk that was unplugged, which goes unnoticed unless its file system numbers its mounts.
+    may_be_remounted = block.mount in (0, disk.OVERLAY_MOUNT)
+    if may_have_failed or may_be_remounted:
+        return max(positions.durable, flushed_end)
+    return positions.tail
+
+
+def _positions_of_own_index(place: Place, fd: int, block: Superblock) -> Positions | None:
+    """Return the positions in the index; None unless it is the one that the superblock describes, and is complete."""
     device, journal_inode = disk.identity(fd)
     index_identity = disk.path_identity(place.index)
     if index_identity is None or block.index_schema != index.SCHEMA or block.state is SuperblockState.FAILED:
-        return False
+        return None
 
     # The files must be those that the superblock describes, not truncated ones or copies.
     if disk.path_size(place.index) < block.index_size:
-        return False
+        return None
     _, index_inode = index_identity
     if (block.device, block.journal_inode, block.index_inode) != (device, journal_inode, index_inode):
-        return False
+        return None
 
     # The index is not synced while the store is open, so without a clean end it is complete only in the page cache.
     if not block.has_clean_end and (not is_cache_kept(fd, block) or is_live_copy(place, fd, block)):
-        return False
+        return None
     if block.index_digest and block.index_digest != _digest(place.index):
-        return False
+        return None
 
     # The index is opened last, because a torn LMDB file can abort the process.
-    end = _end_in_index(place)
-    return end is not None and _is_journal_end(place, block, end)
+    return _positions_in_index(place)
 
 
 def is_live_copy(place: Place, fd: int, block: Superblock) -> bool:
@@ -81,8 +125,9 @@ def is_live_copy(place: Place, fd: int, block: Superblock) -> bool:
     return session != block.session
 
 
-def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bool:
+def _is_journal_end(place: Place, block: Superblock, positions: Positions) -> bool:
     """Return whether the tail and chain of an index agree with the journal."""
+    end = JournalEnd(positions.tail, positions.chain)
     if block.has_clean_end:
         return end == (block.tail, block.tail_chain)
 
@@ -90,7 +135,7 @@ def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bo
     is_replica = block.copy != 0
     if is_replica:
         return True
-    if _has_last_commit(place, block, JournalEnd(*end)):
+    if _has_last_commit(place, block, end):
         return not _is_journal_ahead(place, block, *end)
 
     if not disk.exists(place.session):
@@ -99,6 +144,12 @@ def _is_journal_end(place: Place, block: Superblock, end: tuple[int, int]) -> bo
         raise CorruptRecordError(
             f"a superblock and the last commit of {place.path} are damaged: restore a backup, or keep the intact "
             "records with `kafkalite repair`"
+        )
+    if end.position <= _written_end(place, block, positions):
+        raise CorruptRecordError(
+            f"the last commit of {place.path}, which ends at byte {segment.byte_of(end.position)} of segment "
+            f"{segment.number_of(end.position)}, was written completely, but is now damaged or missing. Nothing was "
+            "changed: restore a backup, or keep the intact records with `kafkalite repair`"
         )
     return False
 
@@ -198,8 +249,8 @@ def durable_digest(path: Path) -> int:
     return _digest(path)
 
 
-def _end_in_index(place: Place) -> tuple[int, int] | None:
-    """Return the tail and chain in the index; None if it is not an index, or shorter than the pages that it counts."""
+def _positions_in_index(place: Place) -> Positions | None:
+    """Return the positions in the index; None if it is not an index, or shorter than the pages that it counts."""
     try:
         environment = Index(place.index, read_only=True)
     except StoreFailedError:
@@ -219,8 +270,7 @@ def _end_in_index(place: Place) -> tuple[int, int] | None:
 
     if row is None or len(row) != index.POSITIONS_ROW.size:
         return None
-    tail, chain, *_ = index.POSITIONS_ROW.unpack(row)
-    return tail, chain
+    return Positions(*index.POSITIONS_ROW.unpack(row))
 
 
 def inode_of(path: Path) -> int:

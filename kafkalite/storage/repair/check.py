@@ -48,7 +48,7 @@ from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, resolve
 from kafkalite.storage.journal.segment import Header, JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
-from kafkalite.storage.opening.trusting import is_trusted
+from kafkalite.storage.opening.trusting import is_trusted, written_end
 from kafkalite.storage.recovery import Derivation, JournalScan, SegmentPath
 from kafkalite.storage.repair import damaged_files, salvage
 from kafkalite.storage.repair.salvage import Owners, Salvage
@@ -132,8 +132,14 @@ def check_journal(place: Place, superblock: Superblock, progress: Progress | Non
         path = recovery.find_path(journal, superblock.era_segment, clean_end)
         with place.scratch_directory() as directory, _temporary_index(directory) as derived:
             replay = _Replay(journal, derived, report, progress)
-            replay.read(path, clean_end)
+            end = replay.read(path, clean_end)
             replay.finish()
+
+    expected_end = written_end(place, superblock)
+    if end.position < expected_end:
+        report.problems.append(
+            f"the journal was written up to {expected_end:#x}, and can be followed only to {end.position:#x}"
+        )
     return report
 
 
@@ -212,8 +218,8 @@ class _Replay:
         self._unreadable_batches: list[_UnreadableBatch] = []
         self._empty_ranges: list[LogRange] = []
 
-    def read(self, path: SegmentPath, end: JournalEnd | None) -> None:
-        """Read everything up to `end`, or as far as a rebuild would; raises `CorruptRecordError`."""
+    def read(self, path: SegmentPath, end: JournalEnd | None) -> JournalEnd:
+        """Read everything up to `end`, or as far as a rebuild would, and return that end; raises for damage."""
         # Each header says where the segment before it ends.
         earlier_bytes = sum(segment.byte_of(header.previous.position) for header in path.headers[1:])
         last_segment_bytes = segment.byte_of(end.position) if end else path.headers[-1].size
@@ -227,6 +233,7 @@ class _Replay:
         self.headers += [header for header, _ in scan.entered]
         self._report.segments = len(self.headers)
         self._report_progress(self._total_bytes)
+        return scan.end
 
     def _add(self, frame: Frame) -> None:
         """Add a frame to the derived index and to the totals, and check its batch."""

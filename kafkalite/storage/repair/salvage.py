@@ -7,9 +7,10 @@ path      The newest segment, and from each header the predecessor that it names
           is missing, the next older segment follows. In a cleanly closed store, segments newer than the clean end do
           not count. In others, a header does not count if the end that it names was overwritten.
 end       A segment's frames count up to the end that the next header, or the clean end, names. If no end is known, they
-          count up to the last position that any frame states as durable. After that, they count only in an unbroken
-          chain: the rest is a torn tail, which was never acknowledged as durable. If the superblock is missing, or a
-          damaged half may have had a clean end, it is not known how the store was left, and every frame counts.
+          count up to the last position that any frame states as durable, or that the index of killed processes shows
+          as written. After that, they count only in an unbroken chain: the rest is a torn tail, which was never
+          acknowledged as durable. If the superblock is missing, or a damaged half may have had a clean end, it is not
+          known how the store was left, and every frame counts.
 stale     A frame is stale if it follows a frame but names another predecessor: it is left from an earlier use of the
           space. So are the frames chained to it, and frames whose offsets a later era assigned again.
 commit    Frames up to the one with COMMIT. If damage tore a commit, the surviving part is kept, and reported.
@@ -68,6 +69,7 @@ from kafkalite.storage.journal.journal import valid_frames
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import SuperblockState
+from kafkalite.storage.opening import trusting
 from kafkalite.storage.repair.damaged_files import (
     PathSegment,
     damaged_halves,
@@ -329,7 +331,10 @@ class Salvage:
 
         journal_end = self._find_path(end)
         self._era_starts = self._find_era_starts()
-        self._durable_end = self._find_durable_end(journal_end)
+        self._written_end = 0
+        if self.superblock and journal_end is None:
+            self._written_end = trusting.written_end(place, self.superblock)
+        self._durable_end = max(self._find_durable_end(journal_end), self._written_end)
 
         commit_ends = [self._find_commit_end(path_segment) for path_segment in self.path]
         preview = _preview(self.path, commit_ends)
@@ -472,7 +477,15 @@ class Salvage:
         if known_end:
             if position < known_end.position:
                 yield self._record_damage(data, position, known_end.position)
-        elif not has_end_frame:
+            return
+
+        if position < self._written_end:
+            if segment.number_of(self._written_end) == region.number:
+                yield self._record_damage(data, position, self._written_end)
+                position = self._written_end
+            elif path_segment is self.path[-1]:
+                self.has_unknown_losses = True  # A later segment is missing.
+        if not has_end_frame:
             yield from self._damage_at_unknown_end(path_segment, data, position)
 
     def _damage_at_unknown_end(

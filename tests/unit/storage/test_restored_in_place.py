@@ -57,7 +57,7 @@ def assert_appends_survive_a_rebuild(path: Path, expected: list[bytes]) -> None:
         assert values(store) == [*expected, b"after the restore"]
 
 
-def test_an_index_that_is_ahead_of_the_journal_is_rebuilt(path: Path) -> None:
+def test_an_index_that_is_ahead_of_the_journal_is_refused_until_a_repair(path: Path) -> None:
     store = kafkalite.connect(path)
     store.topic("t").append(b"archived")
     archive = read_journal(path)
@@ -66,6 +66,9 @@ def test_an_index_that_is_ahead_of_the_journal_is_rebuilt(path: Path) -> None:
 
     extract_in_place(path, archive)
 
+    with pytest.raises(CorruptRecordError, match="kafkalite repair"):
+        kafkalite.connect(path)
+    kafkalite.repair(path)
     assert_appends_survive_a_rebuild(path, [b"archived"])
 
 
@@ -85,7 +88,7 @@ def test_a_crash_that_lacks_the_last_segment_of_its_index_is_refused_until_a_rep
     assert_appends_survive_a_rebuild(path, [b"archived"])
 
 
-def test_an_index_of_another_history_of_the_same_length_is_rebuilt(path: Path) -> None:
+def test_an_index_of_another_history_of_the_same_length_is_rebuilt_by_a_repair(path: Path) -> None:
     store = kafkalite.connect(path)
     store.topic("t").append(b"common")
     common_files = read_journal(path) | {resolve(path).index: resolve(path).index.read_bytes()}
@@ -99,12 +102,15 @@ def test_an_index_of_another_history_of_the_same_length_is_rebuilt(path: Path) -
     abandon(store)
     extract_in_place(path, archive)
 
+    assert kafkalite.repair(path).outcome == "index"
+
     with kafkalite.connect(path) as store:
         assert values(store) == [b"common", b"this"]
         assert store.check().ok
 
 
-def test_a_torn_last_commit_is_truncated(path: Path) -> None:
+@pytest.mark.needs("modes")
+def test_a_torn_last_commit_of_an_archive_is_truncated(path: Path) -> None:
     store = kafkalite.connect(path)
     store.topic("t").append(b"archived")
     store.topic("t").append(b"torn" * 100)
@@ -112,6 +118,7 @@ def test_a_torn_last_commit_is_truncated(path: Path) -> None:
 
     *_, last_frame = frames_of(path, LOG)
     flip(path, last_frame.position + 200)
+    restore_session_file(path)
 
     assert_appends_survive_a_rebuild(path, [b"archived"])
 
