@@ -10,8 +10,9 @@ length. These identify its frames, because a segment is written in one epoch, by
 those that still belong to the journal. The archive has only their headers, whose links to earlier segments may have
 changed.
 
-COPY also has the size of the store, and whether the host may delete its old one first to make room (rule 13 in `node`).
-And it has the mode of the leader's files: a copy gets the permissions of the host's directory, but no more readers.
+COPY also has the id and the size of the store, and whether the host may delete its old one first to make room (rule 13
+in `node`). And it has the mode of the leader's files: a copy gets the permissions of the host's directory, but no more
+readers.
 """
 
 import contextlib
@@ -28,9 +29,9 @@ from kafkalite.runtime.log import log
 from kafkalite.storage.copy.backup import superblock_of
 from kafkalite.storage.copy.retained import RetainedJournal, SegmentToCopy
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal import own_files, segment, superblock
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, VOLUME_ENTRY, Place, resolve
+from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place, resolve
 from kafkalite.storage.journal.superblock import SuperblockState
 from kafkalite.storage.opening import marking
 from kafkalite.storage.replica.follower import FLUSH_BYTES
@@ -59,7 +60,10 @@ def send(
         parts = retained.snapshot(positions.tail)
         kept = {segment.file_name(header.number) for header, end in parts if (header.checksum, end) in already_received}
         mode = engine.current_location().access().mode
-        plan = json_body(kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard, mode=mode)
+        store = engine.journal.store_id.hex()
+        plan = json_body(
+            kept=list(kept), size=engine.space.used_bytes(), may_discard=may_discard, mode=mode, store=store
+        )
         connection.send(Message(COPY, epoch, body=plan))
 
         closed_block = superblock_of(engine)._replace(
@@ -147,6 +151,9 @@ def receive(
     place.refuse_mount_point()
     new = place.received
     plan = copy.json if copy.body else {}
+    store_ids = {bytes.fromhex(plan["store"])} if "store" in plan else set()
+    for path in (new, place.old_replica(is_damaged=False), place.old_replica(is_damaged=keeps_old)):
+        own_files.require_copy(path, place, store_ids)
     disk.remove_files(place.old_replica(is_damaged=False))
     _keep_only(new, set(plan.get("kept", ())))
 
@@ -178,6 +185,12 @@ def receive(
     _replace(place, new, keeps_old=keeps_old)
 
 
+def remove_unfinished(engine: Engine) -> None:
+    """Remove what an interrupted copy has left beside a replica that needs none."""
+    if own_files.is_copy(engine.place.received, {engine.journal.store_id}):
+        disk.remove_files(engine.place.received)
+
+
 def _keep_only(directory: Path, names: Collection[str]) -> None:
     if not names:
         disk.remove_files(directory)  # it may be a link
@@ -206,9 +219,9 @@ def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
     withdraw(old)
 
     disk.rename(new, path)
-    # What belongs to the volume and not to the store, such as lost+found, stays in the directory.
-    volume_entries = [entry for entry in old.glob("*") if VOLUME_ENTRY.fullmatch(entry.name)]
-    for entry in volume_entries:
+    # What does not belong to the store, such as lost+found or a user's file, stays in the directory.
+    other_entries = [entry for entry in old.glob("*") if not own_files.is_store_name(entry.name)]
+    for entry in other_entries:
         entry.rename(path / entry.name)
     disk.flush_directory(path.parent)
 

@@ -21,7 +21,7 @@ from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
 from kafkalite.network.replication.member import ClusterMember
 from kafkalite.network.replication.record import RECORD, LeadershipRecord
-from kafkalite.network.replication.secret import Secret
+from kafkalite.network.replication.secret import Secret, refuse_other_certificate
 from kafkalite.runtime.log import ERROR, Outage
 from kafkalite.system import disk
 
@@ -291,6 +291,7 @@ def _tls(program: str, secret: Secret, certificate: Path) -> list[str]:
     usage = subprocess.run([program, "--help"], capture_output=True, text=True, check=False)  # noqa: S603  (as above)
     prefix = "--" if f"--{SKIP_ADDRESS_CHECK}" in usage.stdout + usage.stderr else "--experimental-"
 
+    refuse_other_certificate(certificate)
     certificate.write_text(secret.certificate, encoding="ascii")
     files = ("cert-file", secret.path), ("key-file", secret.path), ("trusted-ca-file", certificate)
     options = [f"--{kind}{name}={path}" for kind in ("", "peer-") for name, path in files]

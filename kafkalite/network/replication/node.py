@@ -75,6 +75,7 @@ from kafkalite.network.replication.connection import (
     connect_to_trusted,
     json_body,
 )
+from kafkalite.network.replication.copying import remove_unfinished
 from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError, VersionedValue
 from kafkalite.network.replication.in_sync import LeaderWatch, after_takeover
 from kafkalite.network.replication.leader import IDLE_TIMEOUT, ISOLATION_SECONDS, REPLICA_TIMEOUT, Leader, new_term
@@ -93,7 +94,7 @@ from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
 from kafkalite.storage.replica.leadership import write_leader
-from kafkalite.system import clock, disk, health
+from kafkalite.system import clock, health
 
 LEADER_TIMEOUT: Final = 3.0
 """Seconds without a byte from the leader after which an in-sync replica begins a pre-vote.
@@ -360,7 +361,7 @@ class ReplicationNode:
 
                 if message.kind == START:
                     self._follower.cut(message.position)
-                    disk.remove_files(self.engine.place.received)  # an unfinished copy is no longer needed
+                    remove_unfinished(self.engine)
                 elif message.kind == DATA and not self._append(message):
                     return
 

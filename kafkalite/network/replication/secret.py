@@ -120,6 +120,8 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
     path = Path(name)
     if path.exists():
         raise ConfigError(f"{path} exists: copy it to the other hosts, or choose another name for the new secret")
+    certificate = path.with_name(f"{path.stem}-certificate.pem")
+    refuse_other_certificate(certificate)
 
     names = ",".join(sorted({f"{_kind(host)}:{host}" for host in hosts}))
     with tempfile.TemporaryDirectory(dir=path.parent) as directory:
@@ -149,10 +151,23 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
             file.write(signed + authority.read_text(encoding="ascii"))
         key.rename(path)
 
-    certificate = path.with_name(f"{path.stem}-certificate.pem")
     certificate.unlink(missing_ok=True)  # it may be a link
     certificate.write_text(Secret(path).certificate, encoding="ascii")
     return certificate
+
+
+def refuse_other_certificate(path: Path) -> None:
+    """Raise `ConfigError` if a file that is about to be replaced has anything but the certificates of a secret."""
+    if path.is_symlink() or not path.exists():
+        return
+
+    if path.is_file():
+        text = path.read_text(encoding="ascii", errors="replace").strip("\0")  # A power failure may leave zeros.
+        with contextlib.suppress(ValueError):
+            decoded = [ssl.PEM_cert_to_DER_cert(certificate) for certificate in _CERTIFICATE.findall(text)]
+            if not _CERTIFICATE.sub("", text) and all(b"kafkalite" in certificate for certificate in decoded):
+                return
+    raise ConfigError(f"kafkalite needs the name {path} for a certificate, but did not write that file: move it away")
 
 
 def _openssl(path: Path, *arguments: str, stdin: str = "") -> str:

@@ -9,8 +9,8 @@ A removal only makes records unreadable. After a forced cleaning, a purge has th
        The other internal logs have no users' records; they are rewritten only to empty such a segment, or one in
        which their own dead frames waste much space
     5  erases what is not part of the journal: the bytes after each segment's end, which a crash or a failover leaves,
-       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are kept,
-       and the caller reports them (`warnings_about_originals`)
+       segments that are off the journal path, and unfinished copies beside the store. Damaged originals are kept, as
+       are other files that have a copy's name, and the caller reports them (`warnings_about_originals`)
 
 The index and its checkpoints have keys, but never a value or a header.
 
@@ -45,7 +45,7 @@ from kafkalite.storage.copy.retained import SegmentToCopy, current_parts
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.internal_logs import DELAYED_LOG
-from kafkalite.storage.journal import frame, segment, upload_state
+from kafkalite.storage.journal import frame, own_files, segment, superblock, upload_state
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.operations import Copy, Relocation
 from kafkalite.system import clock, disk, scratch
@@ -67,6 +67,7 @@ Locked = Callable[[], AbstractContextManager[None]]
 """Returns a `with` block that holds CLEANER."""
 LATE_HOST: Final = "host {} has not purged its replica yet: it does so as soon as it can, and logs what prevents that"
 DAMAGED_ORIGINAL: Final = "the damaged original {} may still have removed records: delete it if no records are missing"
+NOT_A_COPY: Final = "{} is named like an unfinished copy, but is not recognized as this store's: move it, or delete it"
 
 
 def progress_of(engine: Engine) -> tuple[int, int]:
@@ -85,8 +86,13 @@ def is_pending(engine: Engine) -> bool:
 
 
 def warnings_about_originals(place: Place) -> tuple[str, ...]:
-    """Describe the damaged originals beside a store. Only the user can decide to delete them."""
-    return tuple(DAMAGED_ORIGINAL.format(path) for path in place.damaged_originals())
+    """Describe the damaged originals beside a store, and what only has a copy's name. Only the user may delete them."""
+    with disk.opened(place.file, write=False) as fd:
+        block = superblock.read_existing(fd, str(place.path))
+
+    candidates = place.unfinished_copies(is_replica=block.copy != 0)
+    other_files = [path for path in candidates if not own_files.is_leftover(path, place, block.store_id)]
+    return (*map(DAMAGED_ORIGINAL.format, place.damaged_originals()), *map(NOT_A_COPY.format, other_files))
 
 
 def notes_on_remaining_keys(engine: Engine, topics: Sequence[TopicState], locked: Locked) -> tuple[str, ...]:
@@ -303,8 +309,9 @@ class Purge:
         engine.locks.spare.holding(DEFAULT_TIMEOUT, self._erase_leftovers)
         remove_staging(place)
         for path in place.unfinished_copies(is_replica=bool(engine.replica.id)):
-            disk.remove_tree(path)
-            disk.flush_directory(place.path.parent)
+            if own_files.is_leftover(path, place, engine.journal.store_id):
+                disk.remove_tree(path)
+                disk.flush_directory(place.path.parent)
         for directory in filter(disk.exists, {place.directory, place.index_directory}):
             scratch.remove_abandoned(directory)  # A killed check leaves a copy of the index, which has keys.
             disk.flush_directory(directory)

@@ -28,6 +28,7 @@ that are still to be copied (`retained`).
 
 import contextlib
 import os
+import re
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -66,6 +67,8 @@ CHUNK_BYTES: Final = 16 << 20
 """Maximum bytes copied between two calls of the progress callback."""
 LOCK_NAME: Final = "backup-lock"
 STORE_NAME: Final = "store"
+_STAGED_NAME: Final = re.compile(rf"{STORE_NAME}(-packed)?(\.klite(-index|-unfinished)?)?")
+"""What a backup or a restore creates in the staging directory, besides the lock file."""
 
 
 def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | None = None) -> BackupReport:
@@ -124,8 +127,12 @@ def _place_of(target: str | os.PathLike[str]) -> Place:
 
 
 def refuse_existing(place: Place, operation: str = "backup") -> None:
-    """Raise `StoreExistsError` if the path exists, even as an empty directory: a copy gets its name by one rename."""
+    """Raise `StoreExistsError` if the path exists, even as an empty directory: a copy gets its name by one rename.
+
+    Raises `StoreLocationError` if something else has the name of its index directory.
+    """
     if not place.path.exists():
+        index_directory.refuse_other_use(place)
         return
 
     is_volume = place.is_directory and not disk.exists(place.file)
@@ -169,7 +176,7 @@ def staging_for(place: Place, access: FileAccess | None) -> Iterator[Place]:
 
 def remove_staging(place: Place) -> None:
     """Remove what a killed backup or restore to this place has left. Raises `StoreBusyError` if one is running."""
-    if disk.exists(place.staging / LOCK_NAME, follow_links=False):
+    if _has_lock_file(place.staging):
         # Entering the block takes the lock, and leaving it removes the directory.
         with staging_for(place, None):
             pass
@@ -205,8 +212,14 @@ def _lock_staging(directory: Path, place: Place) -> int:
 
 def _refuse_foreign(directory: Path) -> None:
     """Refuse a directory with files but no lock file. A backup creates that file first, and removes it last."""
-    if directory.is_dir() and not (directory / LOCK_NAME).exists() and any(directory.iterdir()):
+    if directory.is_dir() and not _has_lock_file(directory) and any(directory.iterdir()):
         raise StoreExistsError(f"{directory} is needed for the backup, but contains other files: move it away")
+
+
+def _has_lock_file(directory: Path) -> bool:
+    """Return whether a directory has a backup's lock file, which is always empty."""
+    lock = directory / LOCK_NAME
+    return lock.is_file() and not disk.path_size(lock)
 
 
 def _remove(directory: Path) -> None:
@@ -222,7 +235,8 @@ def _remove(directory: Path) -> None:
 def _clear(directory: Path) -> None:
     """Remove what a backup left, except the lock. Other files stay."""
     for entry in directory.glob(f"{STORE_NAME}*"):
-        disk.remove_tree(entry)
+        if _STAGED_NAME.fullmatch(entry.name):
+            disk.remove_tree(entry)
 
 
 def rename_into_place(staging: Place, place: Place) -> None:

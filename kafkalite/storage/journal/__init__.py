@@ -8,6 +8,7 @@ Modules:
     superblock       the format of the superblock
 
     place            the names of a store's files
+    own_files        tells a store's files from a user's that have the same names
     index_directory  the index directory of a single-file store
     upload_state     the file that says what a continuous backup still needs
     replacement      replaces a closed store by another one

@@ -5,21 +5,18 @@ store is open calls `create` first.
 """
 
 import contextlib
-import glob
 from pathlib import Path
 from typing import Final
 
 from kafkalite.errors import KafkaliteError, StoreLocationError, StorePermissionError
 from kafkalite.runtime import interrupts
-from kafkalite.storage.journal import superblock
-from kafkalite.storage.journal.place import DESTINATION_GLOB, SUPERBLOCK_NAME, Place
-from kafkalite.system import disk, member_file, permissions, shared_page
+from kafkalite.storage.journal import own_files, superblock
+from kafkalite.storage.journal.own_files import IGNORE_FILE_NAME
+from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place
+from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
 
-IGNORE_FILE_NAME: Final = ".gitignore"
-IGNORE_EVERYTHING: Final = b"# kafkalite creates this directory, and can rebuild it from the store.\n*\n"
-_OLD_SUFFIXES: Final = ("-index-lock", "-index-new", "-index-seal", "-index-checkpoint", "-index-reserve")
-"""In the old layout, the files of the index directory lay beside the store, and began with its name."""
+IGNORE_EVERYTHING: Final = own_files.SIGNATURE + b"\n*\n"
 
 
 def prepare(place: Place, access: FileAccess) -> None:
@@ -33,13 +30,22 @@ def prepare_directory(place: Place, access: FileAccess) -> None:
     if place.is_directory:
         return
 
+    refuse_other_use(place)
+    _discard_if_foreign(place, access)
+    create(place, access)
+
+
+def refuse_other_use(place: Place) -> None:
+    """Raise `StoreLocationError` if something else has the directory's name."""
+    if place.is_directory:
+        return
+
     if _is_store(place.index_directory):
         raise StoreLocationError(
             f"{place.path} keeps its index in {place.index_directory}, which is another store: rename one of them"
         )
-    _remove_old_layout(place)
-    _discard_if_foreign(place, access)
-    create(place, access)
+    if not _may_be_index_directory(place.index_directory, place):
+        raise own_files.in_the_way_error(place.index_directory, place)
 
 
 def remove_unusable_files(place: Place, access: FileAccess) -> None:
@@ -75,28 +81,25 @@ def _discard_if_foreign(place: Place, access: FileAccess) -> None:
     this user may be unable to empty it.
     """
     discarded = place.foreign_index_directory
-    disk.remove_files(discarded)
+    _remove_discarded(place)
     if permissions.is_foreign(place.index_directory, access):
+        if not _may_be_index_directory(discarded, place):
+            raise own_files.in_the_way_error(discarded, place)
         disk.rename(place.index_directory, discarded)
-        disk.remove_files(discarded)
+        _remove_discarded(place)
 
 
-def _remove_old_layout(place: Place) -> None:
-    """Remove the auxiliary files that lay beside a store before it had an index directory."""
-    old_files = [Path(f"{place.path}{suffix}") for suffix in _OLD_SUFFIXES]
-    if place.index_directory.is_file():
-        # This is the old index. It goes last, so that after an interruption the uploaders' files are still looked for.
-        upload_pattern = f"{glob.escape(place.index_directory.name)}-upload-{DESTINATION_GLOB}"
-        old_files += [*place.directory.glob(upload_pattern), place.index_directory]
+def _remove_discarded(place: Place) -> None:
+    if _may_be_index_directory(place.foreign_index_directory, place):
+        disk.remove_files(place.foreign_index_directory)
 
-        # Without an old index, a directory of this name is the user's, whatever it contains.
-        old_run_directory = Path(f"{place.path}-run")
-        if _is_run_directory(old_run_directory):
-            disk.remove_files(old_run_directory)
 
-    for old_file in old_files:
-        if old_file.is_file() and not _is_store(old_file):
-            disk.unlink(old_file)
+def _may_be_index_directory(directory: Path, place: Place) -> bool:
+    """Like `own_files.is_index_directory`, but accept one that this user may not read, and so cannot empty."""
+    try:
+        return own_files.is_index_directory(directory, place)
+    except PermissionError:
+        return not disk.may_write(directory)
 
 
 def _is_store(path: Path) -> bool:
@@ -104,12 +107,4 @@ def _is_store(path: Path) -> bool:
         return disk.exists(path / SUPERBLOCK_NAME)
     with interrupts.suppress(OSError, KafkaliteError):
         return disk.read_file(path, len(superblock.MAGIC)) == superblock.MAGIC
-    return False
-
-
-def _is_run_directory(path: Path) -> bool:
-    """Return whether a path is a directory that is empty, or has what the processes of a store create first."""
-    with interrupts.suppress(OSError):
-        names = {entry.name for entry in path.iterdir()}
-        return not names or not names.isdisjoint({shared_page.FILE_NAME, member_file.DIRECTORY})
     return False

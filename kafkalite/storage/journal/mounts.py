@@ -11,20 +11,18 @@ A user may delete the index directory with its mount record. Then only an open s
 """
 
 import contextlib
-import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreLocationError, StorePermissionError
 from kafkalite.storage.journal import index_directory, superblock
+from kafkalite.storage.journal.own_files import MOUNT_RECORD_NAME
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.superblock import Superblock, SuperblockState
 from kafkalite.system import disk, machine
 from kafkalite.system.locks import RECOVER, shared_lock
 
 TIMEOUT = 60.0
-MOUNT_RECORD_NAME: Final = re.compile(r"mount-([0-9a-f]{32})-([0-9a-f]{1,8})-([0-9a-f]{1,16})")
-"""The fields of a `_Mount`, in hexadecimal."""
 _DIRECT: Final = 0
 """Takes the place of the device for all paths without FUSE."""
 
@@ -142,7 +140,7 @@ def _recorded_mounts(place: Place) -> list[_Mount]:
     """List the mount records. FUSE caches the result of looking up one name, but not a listing."""
     names = []
     with contextlib.suppress(FileNotFoundError, PermissionError):
-        if place.index_directory.is_dir():  # In the old layout, this is a file.
+        if place.index_directory.is_dir():
             names = [path.name for path in place.index_directory.iterdir()]
 
     matches = filter(None, map(MOUNT_RECORD_NAME.fullmatch, names))

@@ -22,7 +22,7 @@ from typing import Final
 
 from kafkalite.errors import KafkaliteError, StorePermissionError
 from kafkalite.runtime import interrupts
-from kafkalite.storage.journal import index_directory
+from kafkalite.storage.journal import index_directory, own_files
 from kafkalite.storage.journal.place import SUPERBLOCK_NAME, Place, refuse_shared, resolve
 from kafkalite.system import descriptors, disk
 from kafkalite.system.access import FileAccess
@@ -109,7 +109,19 @@ def _move_index_aside(place: Place, kept_place: Place) -> None:
 
 
 def _has_intent(place: Place) -> bool:
-    return disk.exists(place.intent)
+    return disk.exists(place.intent) and not _is_intent_name_taken(place)
+
+
+def _is_intent_name_taken(place: Place) -> bool:
+    """Return whether the name of the intent file, which is always empty, is that of a user's file."""
+    return place.intent.is_dir() or disk.path_size(place.intent) > 0
+
+
+def refuse_other_use(place: Place) -> None:
+    """Raise `StoreLocationError` if a name that every replacement needs has something that is not the store's."""
+    if _is_intent_name_taken(place):
+        raise own_files.in_the_way_error(place.intent, place)
+    own_files.require_copy(place.replacement, place, own_files.store_ids(place.path))
 
 
 @contextlib.contextmanager
@@ -147,7 +159,7 @@ def _complete(place: Place) -> None:
     disk.flush_directory(place.path.parent)
 
     has_vacuum_succeeded = place.vacuumed.is_file() and place.path.exists() and not place.replacement.exists()
-    if has_vacuum_succeeded:
+    if has_vacuum_succeeded and own_files.is_copy(place.vacuumed, own_files.store_ids(place.path)):
         disk.unlink(place.vacuumed)
     disk.unlink(place.intent)
 

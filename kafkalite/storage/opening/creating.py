@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from kafkalite.errors import CorruptRecordError, NotAStoreError, StoreNotFoundError
 from kafkalite.storage import catalog, recovery
-from kafkalite.storage.journal import frame, segment, superblock
+from kafkalite.storage.journal import frame, own_files, segment, superblock
 from kafkalite.storage.journal.journal import Journal, valid_frames
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import Header, JournalEnd
@@ -140,6 +140,12 @@ def check_is_empty(place: Place, fd: int) -> None:
                     f"the superblock of {place.path} is empty, and segment {number} holds records: restore a "
                     "backup, or salvage them with `kafkalite repair`; nothing was changed"
                 )
+
+    if place.is_directory:
+        # A user's empty file `superblock` does not make its neighbors the files of an unfinished store.
+        for path in (*place.index_files, place.new_index, place.run):
+            if not own_files.is_remnant(path):
+                raise own_files.in_the_way_error(path, place)
 
 
 def _check_is_unfinished_store(place: Place, fd: int) -> None:

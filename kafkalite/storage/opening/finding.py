@@ -3,7 +3,7 @@
 from typing import Final
 
 from kafkalite.errors import NotAStoreError, StoreLocationError, StoreNotFoundError
-from kafkalite.storage.journal import mounts, replacement, unwritable
+from kafkalite.storage.journal import index_directory, mounts, replacement, unwritable
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place
 from kafkalite.system import disk
 
@@ -48,6 +48,8 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
     else:
         _check_parent(place)
         disk.make_directory(place.directory)
+    # This precedes the creation of the store's file, and the correction of the index directory's permissions.
+    index_directory.refuse_other_use(place)
 
     linked_file = unwritable.linked_file(place)
     if linked_file and not read_only:

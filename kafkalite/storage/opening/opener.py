@@ -249,11 +249,6 @@ def _check_can_join(place: Place, block: Superblock) -> None:
     """Raise unless this process can share the files that the processes with the store open are using."""
     if disk.is_mounted_file(place.file) and not disk.exists(place.run):
         raise mounts.unshared_files_error(place)
-    if place.index_directory.is_file():
-        raise StoreVersionError(
-            f"{place.path} is open in a process with an earlier release of kafkalite, which has no index directory: "
-            "close it in all processes, and use one release for all of them"
-        )
     if block.index_schema != index.SCHEMA:
         raise StoreVersionError(
             f"{place.path} is open in a process whose release of kafkalite has index schema {block.index_schema}, "

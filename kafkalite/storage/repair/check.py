@@ -42,7 +42,7 @@ from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index, key_index, ledger
 from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.stale_rows import StaleRows
-from kafkalite.storage.journal import mounts, segment
+from kafkalite.storage.journal import own_files, segment
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, resolve
@@ -513,9 +513,8 @@ def _check_files(place: Place, journal: Journal, report: CheckReport) -> None:
             report.notes.append(f"segment {region.number} is prepared and still empty ({region.size} bytes)")
 
     if place.is_directory:
-        own_names = {path.name for path in (place.file, *place.index_files, *place.upload_states(), place.run)}
         for name in place.entries():
-            if name not in own_names and not name.endswith(".segment") and not mounts.MOUNT_RECORD_NAME.fullmatch(name):
+            if not own_files.is_store_name(name):
                 report.notes.append(f"the file {name} does not belong to the store")
 
 

@@ -236,7 +236,8 @@ def new_store(place: Place) -> Iterator[Place]:
     new_place = place_at(place.replacement, is_directory=place.is_directory)
     place.refuse_mount_point()
     disk.refuse_links(new_place.path)
-    remove(new_place)
+    replacement.refuse_other_use(place)
+    disk.remove_tree(new_place.path)  # An interrupted replacement may have left it.
 
     try:
         yield new_place

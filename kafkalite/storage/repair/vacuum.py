@@ -20,7 +20,7 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of, scheduler_of
 from kafkalite.storage.engine import Engine, open_engine
 from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.stale_rows import StaleRows
-from kafkalite.storage.journal import replacement, upload_state
+from kafkalite.storage.journal import own_files, replacement, upload_state
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.opening import rebuilding
@@ -122,6 +122,7 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
         live_bytes = sum(int.from_bytes(value) for _, value in index.rows(transaction, ledger.LIVE))
 
     with repair.exclusive_access(place) as release, repair.new_store(place) as new_place:
+        own_files.require_copy(place.vacuumed, place, own_files.store_ids(place.path))
         disk.unlink(place.vacuumed)  # An interrupted vacuum may have left its old file.
         _rewrite(place, new_place, Salvage(place, progress=progress), stale_rows, live_bytes)
 

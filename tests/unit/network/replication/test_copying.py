@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import CorruptRecordError, StoreFullError, StoreNotFoundError
+from kafkalite.errors import CorruptRecordError, StoreFullError, StoreLocationError, StoreNotFoundError
 from kafkalite.network.replication import copying
 from kafkalite.storage.journal import segment
 from kafkalite.system import disk
@@ -135,3 +135,43 @@ def test_the_old_store_is_discarded_only_if_that_is_needed_and_allowed(
     transfer(store, target)
     assert_is_copy(target, store)
     assert (target / "lost+found").is_dir()
+
+
+@pytest.mark.parametrize("name", ["b-received", "b-replaced", "b-damaged"])
+@pytest.mark.parametrize("kind", ["file", "store"])
+def test_a_copy_refuses_what_only_has_the_name_of_one(
+    tmp_path: Path, open_store: OpenStore, name: str, kind: str
+) -> None:
+    if kind == "store":
+        kafkalite.connect(tmp_path / name).close()
+    else:
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "index").write_text("my notes")
+    before = set((tmp_path / name).iterdir())
+
+    with pytest.raises(StoreLocationError, match=name):
+        transfer(open_store(tmp_path / "a"), tmp_path / "b", keeps_old=True)
+
+    assert set((tmp_path / name).iterdir()) == before
+
+
+def test_a_replica_that_needs_no_copy_removes_only_an_unfinished_one(tmp_path: Path, open_store: OpenStore) -> None:
+    first, second = open_store(tmp_path / "a"), open_store(tmp_path / "b")
+    first.backup(tmp_path / "a-received")
+    first.backup(tmp_path / "b-received")
+
+    for replica in (first, second):
+        copying.remove_unfinished(engine_of(replica))
+
+    assert not (tmp_path / "a-received").exists()
+    assert (tmp_path / "b-received" / "superblock").exists()
+
+
+def test_a_users_file_stays_in_the_directory_of_a_replaced_replica(tmp_path: Path, open_store: OpenStore) -> None:
+    leader = open_store(tmp_path / "a")
+    transfer(leader, tmp_path / "b")
+    (tmp_path / "b" / "notes").write_text("my notes")
+
+    transfer(leader, tmp_path / "b")
+
+    assert (tmp_path / "b" / "notes").read_text() == "my notes"

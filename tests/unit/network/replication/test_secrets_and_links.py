@@ -9,7 +9,7 @@ from kafkalite.errors import ConfigError, StoreLocationError
 from kafkalite.network.replication.etcd import existing_etcd
 from kafkalite.network.replication.etcd_process import EtcdProcess
 from kafkalite.network.replication.member import parse_peers
-from kafkalite.network.replication.secret import BEGIN, Secret
+from kafkalite.network.replication.secret import BEGIN, Secret, make_secret
 from tests.conftest import OpenStore
 from tests.kit.ports import reserve_host_ports
 from tests.kit.table import for_each
@@ -60,3 +60,15 @@ def test_a_copy_is_not_received_through_a_link(tmp_path: Path, open_store: OpenS
     transfer(open_store(tmp_path / "a"), tmp_path / "b")
     assert [entry.name for entry in other.iterdir()] == ["file"]
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["a", "b", "other"]
+
+
+@pytest.mark.parametrize("text", ["my notes", f"{BEGIN}\nAA==\n-----END CERTIFICATE-----\n"], ids=["text", "other"])
+def test_a_new_secret_does_not_replace_a_users_certificate(tmp_path: Path, text: str) -> None:
+    certificate = tmp_path / "cluster-certificate.pem"
+    certificate.write_text(text)
+
+    with pytest.raises(ConfigError, match=certificate.name):
+        make_secret(str(tmp_path / "cluster.pem"), ["127.0.0.1"])
+
+    assert list(tmp_path.iterdir()) == [certificate]
+    assert certificate.read_text() == text

@@ -19,7 +19,7 @@ from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.copy.backup import LOCK_NAME, STORE_NAME
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.internal_logs import DELAYED_LOG
-from kafkalite.storage.journal import segment, upload_state
+from kafkalite.storage.journal import segment, superblock, upload_state
 from kafkalite.storage.journal.upload_state import UploadState
 from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.storage.replica.follower import FollowerJournal
@@ -122,7 +122,7 @@ def test_what_a_crash_has_left_is_erased(open_store: OpenStore, path: Path, monk
     patch(path, tail + 5000, b"GONE-torn")
     reboot(monkeypatch)
     store = open_store(path)
-    place.replacement.write_bytes(b"GONE-copy")
+    place.replacement.write_bytes(bytes(superblock.SIZE) + segment.VACANT + b"GONE-copy")
     assert len(search_store(path, GONE)) == 2
     assert store.compact(purge=True).problems == ()
     assert search_store(path, GONE) == {}
@@ -308,8 +308,11 @@ def test_every_replica_deletes_its_unfinished_copies(copies: list[Store], tmp_pa
     ]
     for directory in left:
         directory.mkdir()
-        (directory / LOCK_NAME).touch()
-        (directory / STORE_NAME).write_bytes(b"GONE-copy")
+        if directory.name.endswith("-unfinished"):
+            (directory / LOCK_NAME).touch()
+            (directory / STORE_NAME).write_bytes(b"GONE-copy")
+        else:
+            (directory / "superblock").write_bytes(first.place.file.read_bytes())
     assert copies[0].compact(purge=True).problems == ()
     cleaner_of(second).clean()
     assert not any(map(Path.exists, left))
@@ -321,6 +324,7 @@ def test_a_purge_names_damaged_originals_and_leaves_other_stores(open_store: Ope
     *kept, vacuumed = paths = [tmp_path / f"s[1].db{name}" for name in names]
     for leftover in paths:
         leftover.write_bytes(b"GONE-copy")
+    vacuumed.write_bytes((tmp_path / "s[1].db").read_bytes())
 
     report = store.compact(purge=True)
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.errors import StoreLocationError, StoreVersionError
+from kafkalite.errors import StoreLocationError
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.opening import opener, trusting
+from kafkalite.storage.opening import trusting
 from tests.unit.storage.index.checkpoint_kit import take
 from tests.unit.storage.kit import abandon, values
 
@@ -94,19 +94,6 @@ def test_deleting_the_directory_of_an_open_store_loses_nothing(shop: Path, endin
         assert reopened.check().ok
 
 
-def test_opening_removes_the_files_of_the_old_layout(shop: Path, tmp_path: Path) -> None:
-    shutil.rmtree(resolve(shop).index_directory)
-    for suffix in ("", "-lock", "-new", "-seal", "-checkpoint", "-reserve", "-upload-0123456789abcdef"):
-        Path(f"{shop}-index{suffix}").write_bytes(b"old")
-    Path(f"{shop}-run/members").mkdir(parents=True)
-    Path(f"{shop}-index-notes").write_bytes(b"the user's")
-
-    with kafkalite.connect(shop) as store:
-        assert values(store) == [b"tea"]
-
-    assert names_in(tmp_path) == [*ONLY_NAMES, "shop.klite-index-notes"]
-
-
 @pytest.mark.parametrize("separator", ["", "/"], ids=["file", "directory"])
 def test_another_store_in_place_of_the_directory_is_left_alone(tmp_path: Path, separator: str) -> None:
     with kafkalite.connect(f"{tmp_path}/shop.klite-index{separator}") as other:
@@ -117,38 +104,6 @@ def test_another_store_in_place_of_the_directory_is_left_alone(tmp_path: Path, s
 
     with kafkalite.connect(tmp_path / "shop.klite-index") as other:
         assert values(other) == [b"other"]
-
-
-@pytest.mark.parametrize("name", ["shop.klite-run/", "shop.klite-index-new"])
-def test_another_store_with_a_name_of_the_old_layout_is_left_alone(shop: Path, name: str) -> None:
-    with kafkalite.connect(f"{shop.parent}/{name}") as other:
-        other.topic("t").append(b"other")
-
-    kafkalite.connect(shop).close()
-
-    with kafkalite.connect(shop.parent / name) as other:
-        assert values(other) == [b"other"]
-
-
-def test_a_users_directory_that_resembles_the_old_run_directory_is_left_alone(shop: Path) -> None:
-    members = Path(f"{shop}-run/members")
-    members.parent.mkdir()
-    members.write_text("the user's")
-
-    kafkalite.connect(shop).close()
-
-    assert members.read_text() == "the user's"
-
-
-@pytest.mark.needs("movable")
-def test_a_process_with_the_old_layout_is_named(shop: Path) -> None:
-    place = resolve(shop)
-    with kafkalite.connect(shop):
-        shutil.rmtree(place.index_directory)
-        place.index_directory.write_bytes(b"the old index")
-
-        with pytest.raises(StoreVersionError, match="earlier release"):
-            opener.open_store(place, create=False, read_only=False)
 
 
 @pytest.mark.needs("movable")
