@@ -72,6 +72,9 @@ def create(place: Place, access: FileAccess) -> None:
     disk.unlink(ignore_file)
     with disk.opened(ignore_file, write=True, create=access) as fd, disk.translated(f"cannot write {ignore_file}"):
         disk.write(fd, [IGNORE_EVERYTHING], 0, len(IGNORE_EVERYTHING))
+        # This file proves whose directory it is, whatever a power failure makes of the files that follow it.
+        disk.flush(fd)
+    disk.flush_directory(place.index_directory)
 
 
 def _discard_if_foreign(place: Place, access: FileAccess) -> None:

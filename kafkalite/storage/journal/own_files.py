@@ -70,7 +70,7 @@ def is_index_directory(directory: Path, place: Place) -> bool:
     if _is_signed(directory):
         return True
 
-    # The signature is not flushed, and a user may have changed it, or left it out of a copy.
+    # Release 0.1.0 did not flush the signature, and a user may have changed it, or left it out of a copy.
     entries = _entries(directory)
     if any(MOUNT_RECORD_NAME.fullmatch(entry.name) for entry in entries):
         return True
@@ -123,6 +123,8 @@ def is_copy(path: Path, own_ids: AbstractSet[bytes]) -> bool:
         entries = _entries(path) if path.is_dir() else []
         if not all(is_store_name(entry.name) or _is_discarded_replica(entry) for entry in entries):
             return False
+        if disk.path_size(path / SUPERBLOCK_NAME) == superblock.HALF_SIZE:
+            return True  # Only a copy that a host was receiving has half a superblock. Its leader may have been any.
         if found_ids := store_ids(path):
             return not own_ids or not own_ids.isdisjoint(found_ids)
         if path.is_dir():

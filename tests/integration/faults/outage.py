@@ -25,6 +25,8 @@ from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
 from kafkalite.storage.journal import superblock
+from kafkalite.storage.journal.index_directory import IGNORE_EVERYTHING
+from kafkalite.storage.journal.own_files import IGNORE_FILE_NAME
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.superblock import SuperblockState as StoreState
 from tests.integration.faults.world import EVENTS, assert_readers_agree
@@ -452,6 +454,8 @@ def put_beside(path: Path, cut: Cut) -> None:
         return
     if cut.index is not None or cut.leftover is not None:
         place.index_directory.mkdir(exist_ok=True)
+        if not place.is_directory:  # This file is on disk before any other one is created beside it.
+            (place.index_directory / IGNORE_FILE_NAME).write_bytes(IGNORE_EVERYTHING)
     if cut.index is not None:
         place.index.write_bytes(cut.index)
     if cut.leftover is not None:

@@ -9,8 +9,9 @@ import pytest
 import kafkalite
 from kafkalite.errors import StoreExistsError, StoreLocationError
 from kafkalite.storage.cleaner.purge import NOT_A_COPY
-from kafkalite.storage.journal import segment, superblock
+from kafkalite.storage.journal import index_directory, segment, superblock
 from kafkalite.storage.journal.place import resolve
+from kafkalite.system import disk
 from tests.unit.storage.kit import LOG, abandon, flip, frames_of, reboot, values
 
 NOTES = b"the only copy of my notes\n"
@@ -101,6 +102,19 @@ def test_a_power_failure_may_take_the_signature_and_the_index(tmp_path: Path, mo
 
     with kafkalite.connect(place.path) as store:
         assert values(store) == [b"tea"]
+
+
+def test_the_signature_is_on_disk_before_another_file_is_created(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    place = resolve(tmp_path / "shop.klite")
+    place.file.touch()
+    steps: list[str] = []
+    monkeypatch.setattr(disk, "on_fault_point", steps.append)
+
+    index_directory.create(place, place.access())
+
+    assert [step.split()[0] for step in steps[-3:]] == ["write", "flush", "flush"]
 
 
 @pytest.mark.parametrize("suffix", [".replaced", ".replacing", "-index-discarded"])
