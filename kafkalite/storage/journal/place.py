@@ -168,7 +168,10 @@ class Place(NamedTuple):
         return Path(f"{self.path}.damaged-{number}")
 
     def unfinished_copies(self, *, is_replica: bool) -> list[Path]:
-        """Return what interrupted operations have left beside an open store, except `staging`, which has a lock."""
+        """Return what interrupted operations may have left beside an open store, except `staging`, which has a lock.
+
+        These are only names: `own_files.is_leftover` tells which are the store's.
+        """
         paths = [self.replacement]
         if is_replica:  # Beside any other store, a name such as `orders-received` belongs to the user.
             paths += [self.received, self.old_replica(is_damaged=False)]
