@@ -141,8 +141,8 @@ def check_is_empty(place: Place, fd: int) -> None:
                     "backup, or salvage them with `kafkalite repair`; nothing was changed"
                 )
 
-    if place.is_directory:
-        # A user's empty file `superblock` does not make its neighbors the files of an unfinished store.
+    # A creation makes a segment before the index. Without one, an empty file `superblock` may be a user's.
+    if place.is_directory and not any(place.path.glob("*.segment")):
         for path in (*place.index_files, place.new_index, place.run):
             if not own_files.is_remnant(path):
                 raise own_files.in_the_way_error(path, place)
