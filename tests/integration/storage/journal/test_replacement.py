@@ -79,6 +79,8 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
                     (shutil.copytree if (originals / origin).is_dir() else shutil.copy)(
                         originals / origin, after / name
                     )
+                elif origin is not None and name.endswith("-index"):
+                    (after / name).mkdir()
                 elif origin is not None:
                     (after / name).touch()
             LEDGER.fault(f"replace {is_directory}", step, f"power cut {kept}")
