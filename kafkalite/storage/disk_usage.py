@@ -32,7 +32,7 @@ from kafkalite.storage.index import index, ledger
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.journal import segment, superblock
 from kafkalite.storage.journal.frame import padded_size
-from kafkalite.storage.journal.index_directory import IGNORE_FILE_NAME
+from kafkalite.storage.journal.own_files import IGNORE_FILE_NAME
 from kafkalite.storage.journal.segment import Region
 from kafkalite.system import clock, disk
 
