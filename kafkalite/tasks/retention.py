@@ -11,7 +11,7 @@ The large arguments of successful tasks are deleted by scheduled tombstones, whi
 changes. A pool does that while its workers run. The bookkeeping entry `ARGUMENTS_TTL` has the retention for which it
 was last completed.
 
-A failed task that is removed leaves its large arguments behind, as *orphans*. A pool searches for those whenever the
+A failed task that is removed leaves its large arguments behind. A pool searches for those whenever the
 log start offset of `failed` differs from the entry `FAILED_START`.
 """
 

@@ -4,7 +4,7 @@ A handler may take seconds, as one that sends mail does. The supervisor cannot w
 their full pipes and exceed `job_timeout`, and their locks would expire. So the supervisor only queues the records of
 its workers. It queues its own too, because they need the same handlers.
 
-The *backlog* is the size of the queued records. If the handlers never catch up, records have to be dropped.
+The queue is limited in size: if the handlers never catch up, records have to be dropped.
 """
 
 import logging

@@ -1,7 +1,7 @@
 """Keeps a tombstone until the topic's groups have passed it, even after its `delete_retention_ms`.
 
 A group that keeps a copy of a compacted topic would otherwise never learn that the key was deleted. A full store waits
-too. Only a purge that the user has asked for does not: it *overtakes* the groups, and reports them.
+too. Only a purge that the user has asked for does not: it overtakes the groups, and reports them.
 """
 
 from collections.abc import Callable, Mapping

@@ -41,6 +41,7 @@ DISCARDED_NAME: Final = "waiting-for-a-copy"
 """The only file of a replica that was deleted to make room for a copy. No application may create a store there."""
 VOLUME_ENTRY: Final = re.compile(
     r"lost\+found|System Volume Information|\$RECYCLE\.BIN|desktop\.ini|Thumbs\.db|@eaDir|a?quota\.(user|group)|"
+    r"\.fuse_hidden[0-9a-f]+|"
     r"\.(_.*|DS_Store|Trash.*|fseventsd|Spotlight-V100|TemporaryItems|DocumentRevisions-V100|snapshots?|zfs|(git)?keep)",
     re.IGNORECASE,
 )

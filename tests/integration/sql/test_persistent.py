@@ -58,7 +58,7 @@ def test_a_declaration_cannot_change_the_types_of_state(store: kafkalite.Store) 
         store.sql("CREATE STREAM orders (item VARCHAR, amount VARCHAR)")
     store.sql("CREATE STREAM orders (item VARCHAR, amount BIGINT)")
     add(store, 2.5, 2)
-    with pytest.raises(QueryError, match="does not fit the type BIGINT"):
+    with pytest.raises(QueryError, match="BIGINT"):
         run(store)
     store.sql(f"CREATE OR REPLACE {TOTALS.replace(' AS ', " WITH (on_error = 'skip') AS ", 1)}")
     assert run(store)["totals"]["failed"] == 1

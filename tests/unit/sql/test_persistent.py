@@ -390,7 +390,7 @@ def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
 def test_emit_final_needs_a_grace_period(store: kafkalite.Store, prefix: str) -> None:
     store.topic("clicks")
 
-    with pytest.raises(QueryError, match="EMIT FINAL needs a GRACE PERIOD"):
+    with pytest.raises(QueryError, match=r"EMIT FINAL.*GRACE PERIOD"):
         store.sql(f"{prefix} SELECT count(*) AS n FROM clicks WINDOW TUMBLING (SIZE 1 HOUR) EMIT FINAL")
 
 

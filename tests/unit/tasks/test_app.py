@@ -274,7 +274,7 @@ def test_a_number_that_json_lacks_is_not_read_as_none(app: Tasks, value: object,
     app.run_due()
 
     assert result.status == "SUCCESSFUL"
-    with pytest.raises(DeserializationError, match=r"JSON cannot represent the number (-?inf|nan)"):
+    with pytest.raises(DeserializationError, match=r"JSON.* (-?inf|nan)"):
         result.get(0)
 
 

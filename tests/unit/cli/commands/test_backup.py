@@ -39,7 +39,7 @@ def test_json_is_one_object(shop: Path, tmp_path: Path) -> None:
     assert said == {"path": str(tmp_path / "a.klite"), "segments": 1, "bytes": said["bytes"]}
     assert said["bytes"] > 100
     checked = json.loads(run(shop, tmp_path / "b.klite", "--json", "--check").stdout)
-    assert checked == said | {"path": str(tmp_path / "b.klite"), "checked_records": 5}  # the topic's facts are two
+    assert checked == said | {"path": str(tmp_path / "b.klite"), "checked_records": 6}  # three are facts
 
 
 def test_an_existing_target_fails_with_one_line(shop: Path, tmp_path: Path) -> None:

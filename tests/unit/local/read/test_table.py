@@ -16,6 +16,7 @@ from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.local.read import table
 from kafkalite.storage.cleaner.compaction import compact
+from kafkalite.storage.cleaner.lagging_groups import LaggingGroups
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.index import checkpoint
 from tests.unit.storage.kit import abandon, reboot
@@ -109,7 +110,7 @@ def test_compaction_a_checkpoint_and_more_partitions_change_no_table(
     for _ in range(3):
         change(40)
         for log_id in topic._state.log_ids:
-            compact(engine_of(store), log_id, topic.settings, force=True)
+            compact(engine_of(store), log_id, topic.settings, LaggingGroups(dict, overtakes=False), force=True)
         assert_unchanged()
     checkpoint.take(engine_of(store).index, engine_of(store).current_location(), lambda _: store.flush())
     change(20)

@@ -84,7 +84,7 @@ def test_a_new_follower_does_not_join_a_scan_beyond_the_logs_end(
         assert started.wait(60)
     port = int(server.bootstrap.rpartition(":")[2])
     server.close()
-    with kafkalite.connect(tmp_path / "backup.klite") as restored, kafkalite.serve(restored, port=port):
+    with kafkalite.connect(tmp_path / "backup.klite") as restored, kafkalite.serve(restored, port=port, insecure=True):
         records = follow(topic, b"a")
         for offset in range(2):
             restored.topic("t").append(b"", key=b"a")

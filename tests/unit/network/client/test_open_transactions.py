@@ -5,6 +5,7 @@ The expected values are Apache Kafka's: see `tests/soak/clients/test_random_prog
 
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
+from itertools import islice
 from typing import Any
 
 import pytest
@@ -40,10 +41,10 @@ def values(records: Iterable[kafkalite.Record[Any, Any]]) -> list[bytes]:
 
 @pytest.mark.parametrize("start", ["latest", timedelta(days=-1)])
 def test_a_read_from_the_end_gets_the_transaction(store: kafkalite.Store, client: Producer, start: Any) -> None:
-    records = store.topic("t").read(start=start, until=3)
+    records = store.topic("t").read(start=start, until=None, timeout=60)
     client.commit_transaction(60)
 
-    assert values(records) == [b"open", b"after"]
+    assert values(islice(records, 2)) == [b"open", b"after"]
 
 
 def test_the_end_is_the_last_stable_offset_at_the_call(store: kafkalite.Store, client: Producer) -> None:

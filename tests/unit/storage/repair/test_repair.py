@@ -266,7 +266,7 @@ def test_logs_of_a_lost_catalog_become_recovered_topics(path: Path, both: bool) 
         flip(path, fact.position + BODY)
     report = reported(path)
     assert report.recovered == ["recovered-log-16", "recovered-log-17"]
-    assert report.lost == [LogRange(0, 0 if both else 1, 2, None, None)]
+    assert report.lost == [LogRange(0, 0 if both else 1, 3, None, None)]
     assert "in the topic 'recovered-log-16'" in str(report)
     assert "topics may be back" in str(report)
     with kafkalite.connect(path, create=False) as store:

@@ -144,7 +144,7 @@ def test_offsets_of_the_empty_group_id_break_no_listing(client: WireClient, stor
     with kafkalite.connect(f"kafka://{host}:{port}") as remote:
         for opened in (store, remote):
             assert [(group.group_id, group.partitions[0].committed) for group in opened.admin.groups()] == [("", 1)]
-        assert GroupOffsetSync(store, remote, {}, Omissions()).committed() == {}
+        assert GroupOffsetSync(store, remote, {}, Omissions(), lambda: None).committed() == {}
 
 
 def test_administrators_see_all_groups(client: WireClient, store: kafkalite.Store) -> None:
