@@ -79,7 +79,7 @@ def test_a_join_fails_while_a_current_row_of_its_table_is_invalid(
     shops = store.topic("shops", cleanup_policy="compact")
     shops.append_many([b'{"city": "Oslo"}', b"{broken"], keys=[b"b", b"a"])
 
-    with pytest.raises(QueryError, match="joined.* 'shops', partition 0, offset 1"):
+    with pytest.raises(QueryError, match=r"joined.* 'shops', partition 0, offset 1"):
         next(store.sql(f"{JOIN} WHERE payments._error IS NULL EMIT CHANGES"))
     assert next(store.sql(f"{JOIN} WHERE shops._error IS NOT NULL EMIT CHANGES")) == (100, None)
 
