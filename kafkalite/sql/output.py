@@ -29,9 +29,14 @@ PARTS: Final = ("_value", "_key", "_timestamp", "_headers")
 """The columns that are parts of a record, in the order of `RecordOutput`'s tuples."""
 PART_TYPES: Final = {"_headers": ("MAP",), "_timestamp": ("TIMESTAMP", "DATE")}
 """The types that these parts require. A key or a value that is not a BLOB is cast to text."""
+_FINITE_NUMBER: Final = (
+    "CASE WHEN isfinite({0}) THEN {0} WHEN isinf({0}) THEN "
+    "error('JSON cannot represent infinity: use CASE WHEN isfinite(x) THEN x END, or divide by nullif(y, 0)') END"
+)
+"""As in `append_table`, NaN stands for a missing number, and becomes null."""
 JSON_MEMBERS: Final = {
-    "DOUBLE": "CASE WHEN isfinite({0}) THEN {0} END",  # JSON has no NaN
-    "FLOAT": "CASE WHEN isfinite({0}) THEN {0} END",
+    "DOUBLE": _FINITE_NUMBER,
+    "FLOAT": _FINITE_NUMBER,
     "BLOB": "base64({0})",
     "TIMESTAMP": "strftime({0}, '%Y-%m-%dT%H:%M:%S.%f')",
     "TIMESTAMP WITH TIME ZONE": "strftime({0}, '%Y-%m-%dT%H:%M:%S.%fZ')",

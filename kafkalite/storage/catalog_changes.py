@@ -64,11 +64,12 @@ def alter_topic(
     def decide(snapshot: WritableSnapshot) -> list[Append]:
         catalog.revalidate(snapshot.lmdb_transaction, topic, catalog.NO_VERSION)
         snapshot.write(also)
+        new_settings = config.defaults("topic") | config.normalized(config.changed(topic.overrides, settings))
+        _refuse_compaction_of_spread_keys(snapshot, topic, new_settings)
         if partitions is None:
             return _topic_change_appends(snapshot, engine, topic, 0, settings, is_unchosen=topic.is_unchosen)
 
         added = topic.partitions_to_add(partitions)
-        new_settings = config.defaults("topic") | config.normalized(config.changed(topic.overrides, settings))
         if has_fixed_key_partitions(new_settings) and _has_records(snapshot, topic):
             reason = "has a key index" if new_settings["key_index"] else "is compacted"
             raise InvalidPartitionsError(
@@ -81,6 +82,19 @@ def alter_topic(
     engine.current(topic)
     if partitions is not None:
         _notify_of_new_partitions(engine, topic)
+
+
+def _refuse_compaction_of_spread_keys(snapshot: Snapshot, topic: TopicState, new_settings: Mapping[str, Any]) -> None:
+    """Raise `InvalidPartitionsError` if a topic becomes compacted, and tombstones could miss their keys' values."""
+    is_newly_compacted = (
+        "compact" in new_settings["cleanup_policy"] and "compact" not in topic.settings["cleanup_policy"]
+    )
+    has_grown = bool(topic.earlier_end_offsets) and _has_records(snapshot, topic)
+    if is_newly_compacted and has_grown and has_fixed_key_partitions(new_settings):
+        raise InvalidPartitionsError(
+            f"topic {topic.name!r} got more partitions while it had records, so tombstones would miss the older values "
+            "of their keys: first move those with kafkalite.repartition(), or pass key_partitioning='any'"
+        )
 
 
 def choose_partitions(engine: Engine, topic: TopicState, partitions: int) -> None:

@@ -111,6 +111,7 @@ def read_all(columns: Sequence[Column], encoder: TopicEncoder[Any, Any], check: 
     timestamps_ms: list[int] = []
     size = 0
     for chunk in read_chunks(columns, encoder.value_serde, MAX_STEP_RECORDS, CHECKED_BYTES):
+        encoder.check_size(max(map(len, filter(None, chunk.raw_values)), default=0))
         raw_keys = serialize_column(encoder.key_serde, chunk.keys or (), "keys", chunk.first_index)
         header_tuples = list(map(header_tuple, chunk.headers or ()))
         values += chunk.raw_values

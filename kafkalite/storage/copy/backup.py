@@ -78,7 +78,10 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
     of segments that were still to be copied. Also raises `StoreExistsError`, `StoreFullError`, `StorePermissionError`,
     `CorruptRecordError`, `StoreFailedError`, `ConfigError` and `ClosedError`.
     """
-    return restarting(partial(_attempt, engine, _place_of(target), progress or do_nothing))
+    place = _place_of(target)
+    if place.path in (engine.place.replacement, engine.place.vacuumed):
+        raise ConfigError(f"a purge would take {place.path} for the remains of a vacuum: choose another name")
+    return restarting(partial(_attempt, engine, place, progress or do_nothing))
 
 
 def _attempt(engine: Engine, place: Place, progress: Progress) -> BackupReport:

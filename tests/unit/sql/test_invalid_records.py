@@ -86,3 +86,13 @@ def test_a_join_fails_while_a_current_row_of_its_table_is_invalid(
     shops.append(b'{"city": "Rome"}', key=b"a")
 
     assert next(store.sql(f"{JOIN} EMIT CHANGES")) == (100, "Rome")
+
+
+def test_a_persistent_query_does_not_store_infinity_as_null(store: kafkalite.Store) -> None:
+    store.topic("stock", value=kafkalite.JSON).append_many([{"count": 2}, {"count": 0}])
+    store.sql("CREATE STREAM shares AS SELECT 1 / count AS share FROM stock EMIT CHANGES")
+
+    with pytest.raises(QueryError, match=r"offset 1: .*infinity"):
+        run(store)
+
+    assert values(store, "shares") == [{"share": 0.5}]

@@ -69,3 +69,16 @@ def test_append_table_fits_its_commits_into_the_limit(store: kafkalite.Store) ->
     pyarrow = pytest.importorskip("pyarrow")
 
     assert store.topic("t").append_table(pyarrow.table({"text": ["x" * 2000] * 3000})) == 3000
+
+
+@pytest.mark.parametrize("write", [append_many, send_many])
+def test_a_generator_is_read_only_to_a_record_that_is_too_large(
+    store: kafkalite.Store, write: Callable[..., None]
+) -> None:
+    store.alter(max_commit_bytes=1000 * MIB)
+    values = iter([bytes(2 * MIB)] * 50)
+
+    with pytest.raises(RecordTooLargeError, match="max_message_bytes"):
+        write(store, values=values)
+
+    assert len(list(values)) > 40

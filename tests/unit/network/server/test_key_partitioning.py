@@ -70,3 +70,15 @@ def test_the_topic_of_a_kafka_client_allows_both(client: WireClient, store: Stor
 
     assert produce_to_partition_0(client) == 0
     store.topic("roles", create=False, cleanup_policy="compact").alter(partitions=4)
+
+
+def test_a_topic_that_has_grown_becomes_compacted_only_on_request(store: Store) -> None:
+    roles = store.topic("roles", value=kafkalite.optional(str))
+    roles.append_many(["admin"] * len(KEYS), keys=KEYS)
+    roles.alter(partitions=3)
+
+    with pytest.raises(InvalidPartitionsError, match="repartition"):
+        roles.alter(cleanup_policy="compact")
+
+    roles.alter(cleanup_policy="compact", key_partitioning="any")
+    assert "compact" in roles.settings["cleanup_policy"]

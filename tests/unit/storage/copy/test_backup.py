@@ -9,7 +9,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api.store import engine_of
-from kafkalite.errors import CorruptRecordError, StoreExistsError, StoreFailedError
+from kafkalite.errors import ConfigError, CorruptRecordError, StoreExistsError, StoreFailedError
 from kafkalite.storage.journal import segment
 from kafkalite.storage.journal.place import resolve
 from kafkalite.system import disk
@@ -409,3 +409,9 @@ def test_readers_of_the_index_wait_only_for_the_index(tmp_path: Path) -> None:
         assert not any(seen)
         assert is_free_within(engine_of(store).index.reading, 60)  # a thread of the store may read it just now
         assert store.check().ok
+
+
+@pytest.mark.parametrize("suffix", [".replaced", ".replacing"])
+def test_a_backup_cannot_have_a_name_that_a_purge_removes(tmp_path: Path, suffix: str) -> None:
+    with kafkalite.connect(tmp_path / "s.klite") as store, pytest.raises(ConfigError, match=suffix):
+        store.backup(tmp_path / f"s.klite{suffix}")
