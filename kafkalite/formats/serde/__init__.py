@@ -9,11 +9,13 @@ Modules:
     recorded     the formats that a topic records, and their text in the commands and the console
     plain        bytes, str, int and UUID
 
-    typed        JSON and MessagePack
-    hints        what kind of type an annotation is
-    codecs       converts one type, with msgspec or Pydantic
-    validation   the checks before a write
-    evolution    reads a topic whose type has grown from one class to a union
+    typed            JSON and MessagePack
+    hints            what kind of type an annotation is
+    codecs           converts one type, with msgspec or Pydantic
+    validation       the checks before a write
+    evolution        reads a topic whose type has grown from one class to a union
+    upcasting        converts old events, and recognizes those of unknown types
+    missing_fields   the advice for a record that lacks a field
 
 Terms:
 

@@ -358,8 +358,13 @@ def _check_stored_names(tp: Any) -> None:
 
 def declared_types(tp: Any) -> tuple[Any, ...]:
     """Return the values of a class's own `type` field, if that is a Literal or a Struct's tag."""
+    return declared_tags(tp, TYPE_FIELD)
+
+
+def declared_tags(tp: Any, field: str) -> tuple[Any, ...]:
+    """Return the values of a class's field, if that is a Literal or a Struct's tag."""
     fields = json_fields(tp) or {}
-    return _tags(fields.get(TYPE_FIELD))
+    return _tags(fields.get(field))
 
 
 def unknown_class_fix(tag: Any) -> str:
@@ -374,7 +379,8 @@ def unknown_class_fix(tag: Any) -> str:
 def unknown_type_fix(tag: Any) -> str:
     """Return the advice for a union that meets an unknown `type`, which may also be an ordinary field."""
     return (
-        "A newer version of your program may have written it, and then this one needs an upgrade. "
+        "A newer version of your program may have written it, and then this one needs an upgrade, or a fallback: "
+        "kafkalite.json(..., unknown=). "
         f"{unknown_class_fix(tag)}. If `type` was a field of the topic's first class, keep that field, and give each "
         "class a Literal field such as `kind`"
     )

@@ -63,7 +63,7 @@ class UntaggedReader:
         return [
             _Candidate(
                 member,
-                _field_names(member.tp),
+                readable_names(member.tp),
                 codecs.declared_types(member.tp),
                 codecs.make_codec(member.tp, True, False).decode,
             )
@@ -187,7 +187,7 @@ class TaggedReader:
 
     @cached_property
     def _ignores_tags(self) -> bool:
-        return codecs.json_fields(self._tp) is not None and codecs.TYPE_FIELD not in _field_names(self._tp)
+        return codecs.json_fields(self._tp) is not None and codecs.TYPE_FIELD not in readable_names(self._tp)
 
     def may_have_tags(self, datas: Sequence[Any]) -> bool:
         """Return False if no record needs `without_tag`. Raises `TypeError` for a null.
@@ -230,7 +230,7 @@ def _keeps_extra_fields(tp: Any) -> bool:
     return bool(getattr(class_of(tp), "model_config", {}).get("extra") == "allow")
 
 
-def _field_names(tp: Any) -> set[str]:
+def readable_names(tp: Any) -> set[str]:
     """Return the names in JSON that a class reads. Pydantic accepts several for a field."""
     names = set(codecs.json_fields(tp) or ())
     for name, field in getattr(class_of(tp), "__pydantic_fields__", {}).items():

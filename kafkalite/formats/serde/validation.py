@@ -52,6 +52,15 @@ def check_value(codec: Codec, value: Any, data: bytes) -> None:
         )
 
 
+def check_upcast(value: Any, read: Any) -> None:
+    """Raise unless a new value is unchanged after it was read through the user's `upcast`."""
+    for path, written_part, read_part in _differences(value, read, "$"):
+        raise ValueError(
+            f"`{path}` is {_shown(written_part, read_part)}, but upcast= would turn it into "
+            f"{_shown(read_part, written_part)}. Make that function convert only old events."
+        )
+
+
 def _redefinition_between(written: Any, read: Any) -> str:
     """Explain that a value, or an item of a set, is read as another class of the same name. Otherwise return ""."""
     if _kind(written) is set and _kind(read) is set:

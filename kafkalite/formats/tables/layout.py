@@ -330,7 +330,7 @@ class Layout:
 
     def _decode_fast(self, reading: _Reading, selected: Sequence[Column]) -> bool:
         """Decode these fields if all values are JSON objects that the layout already describes."""
-        if self._values.format not in ("bytes", "json"):
+        if self._values.format not in ("bytes", "json") or self._values.upcast is not None:
             return False
 
         by_field: dict[str, Kind] = {}
@@ -472,7 +472,7 @@ class Layout:
     def _whole_values(self, reading: _Reading) -> pa.Array:
         """Return `_value`: text as it is, and other formats as JSON."""
         items = reading.chunk.columns.values
-        is_text = self._values.format in ("bytes", "str", "json")
+        is_text = self._values.format in ("bytes", "str", "json") and self._values.upcast is None
         if is_text:
             array = _plain_text(items)
             if array is not None:

@@ -50,6 +50,10 @@ class Loader:
         self.tp: Any = _declared_type(serde)
         plain: dict[type, Format] = {BytesSerde: "bytes", StrSerde: "str", UuidSerde: "str", IntSerde: "int"}
         self.format: Format = serde.format if isinstance(serde, TypedSerde) else plain.get(type(serde), "custom")
+        self.upcast: Callable[[bytes], bytes] | None = None
+        """Converts stored JSON to the JSON that the columns describe, if the two can differ."""
+        if isinstance(serde, TypedSerde) and serde.upcast is not None:
+            self.upcast = serde.upcast_json
 
     def load(
         self, items: Sequence[bytes | None], on_schema: Callable[[Schema, int], None] = lambda *_: None
@@ -81,6 +85,8 @@ class Loader:
     def _plain(self, data: bytes) -> Any:
         if self.format == "bytes" and self._key_of is not None:
             return data
+        if self.upcast is not None:
+            data = self.upcast(data)
         if self.format in ("bytes", "json"):
             return _from_json(data)
         value = self._serde.deserialize(data)

@@ -72,6 +72,7 @@ with kafkalite.connect("shop.klite", durability="interval", flush_interval_ms=50
     events = store.topic("events", key=str, value=kafkalite.json(Placed | Paid))
     assert_type(events, Topic[str, Placed | Paid])
     assert_type([record.value for record in events.read()], list[Placed | Paid])
+    assert_type(kafkalite.json(Placed | Paid, unknown=lambda name, _: name), Serde[Placed | Paid | str])
     assert_type(kafkalite.optional(kafkalite.json(dict[str, int])), Serde[dict[str, int] | None])
     assert_type(store.topic("refunds", key=UUID, value=Refund, validate=False), Topic[UUID, Refund])
     assert_type(store.topic("counts", key=list[str], value=dict[str, int]), Topic[list[str], dict[str, int]])
