@@ -34,7 +34,8 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import own_writes
 from kafkalite.api import producer as sync
 from kafkalite.api.enclosing import may_be_enclosed
-from kafkalite.api.options import SendManyOptions, SendOptions
+from kafkalite.api.options import ManyHeaders, SendManyOptions, SendOptions
+from kafkalite.api.writing import bulk
 from kafkalite.api.writing.delays import FixedDueTime, due_time
 from kafkalite.api.writing.delivery import Delivery, Failed, PendingBatch
 from kafkalite.api.writing.producer_order import last_producers, remember_producer, route_of, sends_to_follow
@@ -403,6 +404,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         topic: Topic[K, V],
         values: Iterable[V],
         *,
+        key: K | None = None,
         keys: Iterable[K | None] | None = None,
         **options: Unpack[SendManyOptions],
     ) -> Coroutine[Any, Any, OffsetRanges]: ...
@@ -412,6 +414,7 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         topic: str,
         values: Iterable[Raw],
         *,
+        key: bytes | None = None,
         keys: Iterable[bytes | None] | None = None,
         **options: Unpack[SendManyOptions],
     ) -> Coroutine[Any, Any, OffsetRanges]: ...
@@ -421,10 +424,11 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         topic: Any,
         values: Iterable[Any],
         *,
+        key: Any = None,
         keys: Iterable[Any] | None = None,
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
+        headers: ManyHeaders | None = None,
         delay: float | timedelta | None = None,
         deliver_at: datetime | None = None,
     ) -> Coroutine[Any, Any, OffsetRanges]:
@@ -443,10 +447,11 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
             values: The records' values.
-            keys: One key per value.
+            key: The key of all records.
+            keys: One key per value, instead of `key`.
             partition: The partition for all records. By default, each record's key determines it.
             timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
-            headers: One set of headers per value.
+            headers: One mapping for all records, or an iterable with one set of headers per value.
             delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule. The
                 timestamp defaults to the due time.
             deliver_at: The due time, as an aware `datetime`, instead of `delay`.
@@ -468,7 +473,8 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             KafkaTimeoutError: `buffer_memory` stayed full for `max_block_ms`.
             StoreFullError: The disk is full.
             OutcomeUnknownError: Over `kafka://`, the response was lost. The records may have been stored.
-            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`.
+            ConfigError: `keys`, `timestamps_ms` or `headers` differs in length from `values`, `keys` is a `str` or
+                `bytes`, or both `key` and `keys` were passed.
             UnsupportedError: A delay was passed for Apache Kafka.
         """
         self._own_loop()
@@ -478,7 +484,9 @@ class Producer(metaclass=AnswersHabits, built_from=Context):
             handle = handle_of(topic)
             self._refuse_in_transaction("send_many")
             due_ms = due_time(delay, deliver_at, self._sync._writer)
-            reader = chunk_reader(handle, (values, keys, headers, timestamps_ms), CHUNK_RECORDS, chunk_bytes)
+            columns = bulk.columns_of(values, key, keys, headers, timestamps_ms)
+            _, keys, _, _ = columns
+            reader = chunk_reader(handle, columns, CHUNK_RECORDS, chunk_bytes)
         except Exception as error:  # noqa: BLE001  (raised where the send is awaited)
             interrupts.reraise()
             return self._refuse(error, topic)

@@ -61,7 +61,9 @@ def serialize_records(
     topic: Topic[Any, Any] | str, arguments: dict[str, Any], check: Callable[[int], None]
 ) -> dict[str, Any]:
     """Return the keyword arguments of `send_many` for the topic's raw handle. `check` is as in `bulk.read_all`."""
-    columns = [arguments[name] for name in COLUMN_NAMES]
+    values, keys, headers, timestamps_ms = (arguments[name] for name in COLUMN_NAMES)
+    key = arguments["key"]
+    columns = bulk.columns_of(values, key, keys, headers, timestamps_ms)
     reader: ChunkReader
     if bulk.has_lazy_column(columns):
         reader = LazyReader(topic, columns, bulk.MAX_STEP_RECORDS, bulk.CHECKED_BYTES)
@@ -71,7 +73,13 @@ def serialize_records(
     else:
         reader = chunk_reader(topic, columns, sys.maxsize, sys.maxsize)
         reader.fill_chunk()
-    return arguments | dict.fromkeys(COLUMN_NAMES) | reader.pop_chunk()
+
+    serialized = arguments | dict.fromkeys(COLUMN_NAMES) | reader.pop_chunk()
+    if key is not None:
+        # `expected_key_offset` needs the key even if there are no records.
+        key_serde, _ = _serdes_of(topic)
+        serialized |= {"key": key_serde.serialize(key), "keys": None}
+    return serialized
 
 
 def chunk_reader(

@@ -29,7 +29,7 @@ from kafkalite.aio.serializing import raw_handle, serialize_record, serialize_re
 from kafkalite.aio.task_sends import OptionalWait, SendFailure, let_errors_propagate
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.api import transaction as sync
-from kafkalite.api.options import TxSendManyOptions, TxSendOptions
+from kafkalite.api.options import ManyHeaders, TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.backend.protocols import Commit
@@ -375,6 +375,7 @@ class Transaction(metaclass=AnswersHabits):
         topic: Topic[K, V] | BlockingTopic[K, V],
         values: Iterable[V],
         *,
+        key: K | None = None,
         keys: Iterable[K | None] | None = None,
         **options: Unpack[TxSendManyOptions],
     ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]: ...
@@ -384,6 +385,7 @@ class Transaction(metaclass=AnswersHabits):
         topic: str,
         values: Iterable[Raw],
         *,
+        key: bytes | None = None,
         keys: Iterable[bytes | None] | None = None,
         **options: Unpack[TxSendManyOptions],
     ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]: ...
@@ -393,10 +395,11 @@ class Transaction(metaclass=AnswersHabits):
         topic: Any,
         values: Iterable[Any],
         *,
+        key: Any = None,
         keys: Iterable[Any] | None = None,
         partition: int | None = None,
         timestamps_ms: Iterable[int] | None = None,
-        headers: Iterable[Headers] | None = None,
+        headers: ManyHeaders | None = None,
         expected_end_offset: int | None = None,
         expected_key_offset: int | None = None,
         delay: float | timedelta | None = None,
@@ -411,10 +414,11 @@ class Transaction(metaclass=AnswersHabits):
         Args:
             topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
             values: The records' values.
-            keys: One key per value.
+            key: The key of all records.
+            keys: One key per value, instead of `key`.
             partition: The partition for all records. By default, each record's key determines it.
             timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
-            headers: One set of headers per value.
+            headers: One mapping for all records, or an iterable with one set of headers per value.
             expected_end_offset: Fail the commit with `OffsetConflictError` unless the first record gets this offset.
             expected_key_offset: Fail the commit with `OffsetConflictError` unless the key's latest record before this
                 transaction has this offset, or with -1 unless there is none. All records must have the same key.
@@ -446,6 +450,7 @@ class Transaction(metaclass=AnswersHabits):
             topic,
             partial(serialize_records, check=self._sync._batches.check_room),
             values=values,
+            key=key,
             keys=keys,
             partition=partition,
             timestamps_ms=timestamps_ms,

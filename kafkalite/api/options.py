@@ -3,7 +3,7 @@
 Only type checkers read these. The methods themselves name each argument, with its default and its documentation.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Literal, TypedDict, TypeVar
 
@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from kafkalite.system.backoff import Backoff
 
 T = TypeVar("T")
+
+ManyHeaders = Mapping[str, bytes | str | None] | Iterable[Headers]
+"""The headers of several records: one mapping for all, or one set of headers for each."""
 
 
 class TopicOptions(TopicSettings, total=False):
@@ -87,7 +90,7 @@ class SendManyOptions(_DeliveryOptions, total=False):
     """The options of `Producer.send_many`."""
 
     timestamps_ms: Iterable[int] | None
-    headers: Iterable[Headers] | None
+    headers: ManyHeaders | None
 
 
 class TxSendOptions(SendOptions, _Conditions):

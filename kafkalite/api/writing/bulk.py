@@ -7,7 +7,7 @@ read record by record, and each record is sent before the next one is read. No r
 producer's batch, where `linger_ms`, `buffer_memory` and the groups account for it.
 """
 
-from collections.abc import Callable, Iterable, Iterator, MappingView, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView, Sequence, Sized
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
@@ -42,6 +42,41 @@ class Chunk(NamedTuple):
     keys: list[Any] | None
     headers: list[Any] | None
     timestamps_ms: list[Any] | None
+
+
+class _Repeated(Iterator[Any]):
+    """A lazy column that has the same entry for every value, however many there are."""
+
+    def __init__(self, entry: Any) -> None:
+        self._entry = entry
+
+    def __next__(self) -> Any:
+        return self._entry
+
+
+def columns_of(
+    values: Iterable[Any], key: Any, keys: Column, headers: Column, timestamps_ms: Column
+) -> tuple[Iterable[Any], Column, Column, Column]:
+    """Return the columns for the arguments of `send_many`, with `key` and a mapping of headers in every record."""
+    if isinstance(keys, str | bytes | bytearray | memoryview):
+        raise ConfigError(
+            f"keys={keys!r:.100} is not valid: pass it as key= to give all records this key, or pass a list with one "
+            "key per value"
+        )
+    if key is not None:
+        if keys is not None:
+            raise ConfigError("key= and keys= cannot be combined: pass one key for all records, or one per value")
+        keys = _for_each(values, key)
+    if headers is not None and isinstance(headers, Mapping):
+        headers = _for_each(values, header_tuple(headers))
+    return values, keys, headers, timestamps_ms
+
+
+def _for_each(values: Iterable[Any], entry: Any) -> Iterable[Any]:
+    """Return a column that has `entry` once for each value."""
+    if isinstance(values, Sized) and not has_lazy_column([values]):
+        return [entry] * len(values)
+    return _Repeated(entry)
 
 
 def has_lazy_column(columns: Sequence[Column]) -> bool:
@@ -152,5 +187,5 @@ def _next_entries(column: Iterator[Any] | None, count: int) -> list[Any] | None:
 def _refuse_extra_entries(other_columns: Sequence[Iterator[Any] | None]) -> None:
     """Raise `ConfigError` if the keys, headers or timestamps still have entries after the last value."""
     for name, column in zip(("keys", "headers", "timestamps_ms"), other_columns, strict=True):
-        if _next_entries(column, 1):
+        if not isinstance(column, _Repeated) and _next_entries(column, 1):
             raise ConfigError(f"{name}= has too many entries: pass one per value")
