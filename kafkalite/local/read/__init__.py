@@ -5,6 +5,7 @@ Modules:
     log_reader   the batches of one log, from an offset on
     reader       several partitions and topics, in rotation
     table        the records of a key, and the last record of each key
+    key_list     the keys of a topic, in pages
 
 From `local` this package borrows lookup, key page and abandoned; from `backend`, log and ends; from `storage`, frame,
 row and published; and from `formats`, position, column, run, marker and budget.

@@ -17,6 +17,7 @@ from confluent_kafka.admin import (
 )
 
 from kafkalite import config
+from kafkalite.backend.protocols import KeyListPage
 from kafkalite.backend.topic_state import TopicState, TopicStates
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
@@ -173,6 +174,9 @@ class KafkaTopics:
 
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         return {}  # Kafka does not tell, but it never compacts the active segment
+
+    def keys(self, topic: TopicState, prefix: bytes, start: bytes) -> KeyListPage:
+        raise unsupported("keys()", "use topic.items(), or keep the topic in a kafkalite store or server")
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:
         return ()  # a cluster refuses delays

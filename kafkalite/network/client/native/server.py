@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from kafkalite.backend.protocols import Admin, Topics
+from kafkalite.backend.protocols import Admin, KeyListPage, Topics
 from kafkalite.backend.scheduled import Row, check_row
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, StorePermissionError
@@ -86,6 +86,13 @@ class ServerTopics:
             page = dict(partitions[first : first + MAX_ITEMS])
             ends |= extensions.call(self._connection, Topics.replacement_ends, topic, page)
         return ends
+
+    def keys(self, topic: TopicState, prefix: bytes, start: bytes) -> KeyListPage:
+        page = extensions.call(self._connection, Topics.keys, topic, prefix, start)
+        with extensions.validating(self._connection):
+            require("order of the pages of keys", page.next_start is None or page.next_start > start)
+            require("end offsets", bool(start or page.ends))
+        return page
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:
         rows = extensions.call(self._connection, Topics.scheduled, topic, after)

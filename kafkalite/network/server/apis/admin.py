@@ -19,6 +19,7 @@ from kafkalite.config import KIB
 from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key
 from kafkalite.local.groups.admin import list_groups
+from kafkalite.local.read import key_list
 from kafkalite.local.read.log_reader import replacement_ends
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
@@ -302,6 +303,8 @@ _ROWS: Final = (
            handler=lambda call, topic, key: delete_key(call.broker.engine, topic, key, call.charge)),
     Method(Topics.replacement_ends, _needs("DESCRIBE", "TOPIC"), READS,
            handler=lambda call, topic, starts: replacement_ends(call.broker.engine, topic, starts)),
+    Method(Topics.keys, _needs("READ", "TOPIC"), READS,
+           handler=lambda call, topic, prefix, start: key_list.page(call.broker.engine, topic, prefix, start)),
     Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
     Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
            handler=lambda call, topic: delayed.count(call.broker.engine, topic)),
