@@ -14,7 +14,8 @@ from itertools import groupby, repeat
 from pathlib import Path
 from typing import Any, Final
 
-from kafkalite import Delivery, OffsetRanges, Store, Topic, Transaction
+from kafkalite import Delivery, KafkaliteError, OffsetRanges, Store, Topic, Transaction
+from kafkalite.errors import UnsupportedError
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.runtime import interrupts
@@ -34,6 +35,18 @@ UNCOMPACTED: Final[dict[str, Any]] = {"cleanup_policy": "delete", "retention_ms"
 def is_cluster(store: Store) -> bool:
     """Return whether a store is accessed through `kafka://`."""
     return store.location.startswith("kafka://")
+
+
+def is_apache_kafka(store: Store) -> bool:
+    """Return whether a store is a cluster without kafkalite's extensions, such as key indexes and `delete_finished`."""
+    try:
+        _ = store.settings
+    except UnsupportedError:
+        return True
+    except KafkaliteError as error:
+        if error.retriable:
+            raise
+    return False
 
 
 def create_private(target: str | os.PathLike[str]) -> None:

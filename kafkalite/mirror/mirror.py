@@ -19,7 +19,7 @@ from itertools import accumulate
 from time import monotonic, time
 from typing import Final, Literal, NamedTuple
 
-from kafkalite import KafkaliteError, OutcomeUnknownError, Store, TopicPartition, Transaction, connect
+from kafkalite import Backoff, KafkaliteError, OutcomeUnknownError, Store, TopicPartition, Transaction, connect
 from kafkalite.api.topic import without_interceptors
 from kafkalite.errors import (
     ConfigError,
@@ -37,6 +37,7 @@ from kafkalite.mirror.destination import (
     UNCOMPACTED,
     PartitionRecords,
     create_private,
+    is_apache_kafka,
     is_cluster,
     settings_text,
     sizes_of,
@@ -70,7 +71,8 @@ GROUP_SECONDS: Final = 1.0
 TOPIC_SECONDS: Final = 5.0
 """How often new topics and changed settings are synchronized, and scheduled records are counted."""
 RETRY_SECONDS: Final = 5.0
-"""How long the mirror waits after a transient error."""
+"""How long the mirror waits after a transient error. The wait doubles with each further one in a row."""
+MAX_RETRY_SECONDS: Final = 60.0
 LATE_CLAIM_SECONDS: Final = 300.0
 """How long a claim of the transactional id that timed out may still arrive, and fence the next session."""
 STALL_SECONDS: Final = 55.0
@@ -196,6 +198,8 @@ class Mirror:
         self._status = Status(0, 0)
         self._omissions = Omissions()
         self._outage = Outage("mirroring", "kafkalite.mirror")
+        self._failure_count = 0
+        """The number of transient errors since the last poll or commit."""
         self._active_at = 0.0
         """When the last poll or commit ended, by the wall clock, which also advances while a machine is suspended."""
 
@@ -217,7 +221,7 @@ class Mirror:
 
         Args:
             until: `"end"` returns once everything that is visible at the call is copied. `None` continues until
-                `stop()`, and logs and retries transient errors.
+                `stop()`, and logs and retries transient errors, after a pause that grows from 5 to 60 seconds.
 
         Returns:
             The final status.
@@ -231,6 +235,8 @@ class Mirror:
             ProducerFencedError: Another mirror with the same source, target and name has started.
             KafkaliteError: Opening a store or appending failed.
         """
+        # The jitter keeps devices that have lost the same server from all returning to it at once.
+        backoff = Backoff(initial=RETRY_SECONDS, factor=2, maximum=MAX_RETRY_SECONDS)
         has_started = False
         late_claims: list[float] = []  # The times of the claims that timed out, and may still arrive.
 
@@ -268,7 +274,8 @@ class Mirror:
                 if session is None and isinstance(error, OutcomeUnknownError):
                     late_claims.append(monotonic())
                 self._outage.fail(error)
-            self._stop.wait(RETRY_SECONDS)
+            self._failure_count += 1
+            self._stop.wait(backoff.delay(self._failure_count))
         return self._status
 
     def _connect_source(self) -> Store:
@@ -292,6 +299,7 @@ class Mirror:
 
     def _report(self, records: int, lag: int) -> None:
         self._outage.end()
+        self._failure_count = 0
         self._active_at = time()
         self._status = Status(self._status.records + records, lag)
         self._progress(self._status)
@@ -319,6 +327,7 @@ class MirrorSession:
         self._report = report
         """Called with the number of records that were just copied, and the lag."""
         self._omissions = omissions
+        self._has_apache_kafka = is_apache_kafka(source) or is_apache_kafka(target)
 
         self._check_not_a_clone()
         for name in plan.rename.keys() - source.topics():
@@ -424,7 +433,13 @@ class MirrorSession:
         return [self._plan.route(name, source_id) for name in self._source.topics() if self._plan.selects(name)]
 
     def _open(self, route: Route) -> MirroredTopic:
-        return MirroredTopic(self._source, self._target, route, syncs_settings=self._plan.syncs_settings)
+        return MirroredTopic(
+            self._source,
+            self._target,
+            route,
+            syncs_settings=self._plan.syncs_settings,
+            has_apache_kafka=self._has_apache_kafka,
+        )
 
     def _check_not_a_clone(self) -> None:
         """Raise `OffsetConflictError` before the claim would fence the mirror of another clone of the source."""

@@ -31,7 +31,7 @@ from kafkalite import OffsetConflictError, Store, Topic
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import is_automatic
-from kafkalite.mirror.destination import Destination, is_cluster, settings_text
+from kafkalite.mirror.destination import Destination, settings_text
 from kafkalite.mirror.offset_map import OffsetTranslator, Stretch
 from kafkalite.mirror.progress import (
     MirroredOffsets,
@@ -62,11 +62,14 @@ RESTORED: Final = "it was created again, restored from an older backup, or lost 
 class MirroredTopic:
     """A topic that is being copied. `partitions` has the progress of each partition."""
 
-    def __init__(self, source: Store, target: Store, route: Route, *, syncs_settings: bool) -> None:
+    def __init__(
+        self, source: Store, target: Store, route: Route, *, syncs_settings: bool, has_apache_kafka: bool
+    ) -> None:
         self.name = route.topic
         self.route = route
         self.source = source.topic(route.topic, create=False)
-        self._has_cluster = is_cluster(target) or is_cluster(source)
+        self._has_apache_kafka = has_apache_kafka
+        """Whether either side lacks kafkalite's own settings."""
         self._syncs_settings = syncs_settings
         self._is_new = False
         """Whether this session has created the target topic, and has not caught up yet."""
@@ -341,7 +344,7 @@ class MirroredTopic:
         for name, value in self.source.settings.items():
             setting = SETTINGS["topic"][name]
             is_raised_limit = name == "max_message_bytes" and value > setting.default
-            is_unknown_to_kafka = self._has_cluster and name in TOPIC_EXTENSIONS
+            is_unknown_to_kafka = self._has_apache_kafka and name in TOPIC_EXTENSIONS
             if is_raised_limit or (name in MIRRORED_SETTINGS and not is_unknown_to_kafka):
                 settings[name] = value
         return settings | {"message_timestamp_type": "CreateTime"}

@@ -15,8 +15,9 @@ from contextlib import contextmanager
 from typing import Final
 
 from kafkalite import GroupInfo, GroupMetadata, KafkaliteError, Store, TopicPartition
-from kafkalite.errors import GroupNotFoundError, UnknownTopicError, UnsupportedError
+from kafkalite.errors import GroupNotFoundError, UnknownTopicError
 from kafkalite.formats.position_groups import MIRROR_PREFIX
+from kafkalite.mirror.destination import is_apache_kafka
 from kafkalite.mirror.progress import rarely
 from kafkalite.runtime.log import log
 
@@ -30,7 +31,7 @@ class SourcePosition:
     def __init__(self, source: Store, name: str) -> None:
         self._source = source
         self._group_id = MIRROR_PREFIX + name
-        self._is_enabled = bool(name) and not _is_apache_kafka(source)
+        self._is_enabled = bool(name) and not is_apache_kafka(source)
         self._has_own_group: bool | None = None
         """Whether the last update used the group with the target's id. None before the first."""
 
@@ -119,15 +120,3 @@ def _stored(group: GroupInfo | None) -> dict[TopicPartition, tuple[int, str]]:
         for partition in group.partitions
         if partition.committed is not None
     }
-
-
-def _is_apache_kafka(store: Store) -> bool:
-    """Return whether a store is a cluster that keeps no records for groups."""
-    try:
-        _ = store.settings
-    except UnsupportedError:
-        return True
-    except KafkaliteError as error:
-        if error.retriable:
-            raise
-    return False

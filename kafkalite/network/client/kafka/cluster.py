@@ -41,6 +41,12 @@ CONNECTING_SECONDS: Final = 0.5
 """How long a new client is assumed to be connecting."""
 FAILOVER_SETTINGS: Final = {"api_version_request_timeout_ms": 3000, "socket_connection_setup_timeout_ms": 5000}
 """For a replicated store. While the library connects to a silent host, it tries no other."""
+OUTAGE_SETTINGS: Final = {"metadata_recovery_strategy": "none", "reconnect_backoff_max_ms": 1000}
+"""For a client that waits for a cluster to come up.
+
+By default the library bootstraps again whenever all brokers are down. That resets its backoff, so it would connect 20
+times a second.
+"""
 FETCH_SETTINGS: Final = {"fetch_max_bytes": 4 << 20, "fetch_queue_backoff_ms": 50}
 """The library discards a fetch that takes more than 60 seconds, so they are small. A larger batch arrives by itself.
 
@@ -267,22 +273,33 @@ class KafkaCluster:
         """Describe the cluster. If that does not succeed in time, the result is pending or has failed.
 
         During a failover, a request may fail or wait for the old leader forever, so new clients try too. The first
-        client keeps trying, in case the connection is only slow.
+        client keeps trying, in case the connection is only slow. Once a connection has failed, only clients with
+        `OUTAGE_SETTINGS` try, and none of them is kept afterward.
         """
-        attempts.append((self.admin, self.admin.describe_cluster(request_timeout=deadline.left())))
+
+        def start_attempt(admin: AdminClient) -> _Attempt:
+            return admin, admin.describe_cluster(request_timeout=deadline.left())
+
+        attempts.append(start_attempt(self.admin))
+        settings: Mapping[str, Any] = {}
         retry = Deadline(FIRST_TRY_SECONDS)
         while not deadline.passed():
             for admin, future in attempts:
                 if future.done() and future.exception() is None:
-                    self._admins[lifecycle.forks] = admin
+                    if not settings:
+                        self._admins[lifecycle.forks] = admin
                     return future
                 admin.poll(POLL_SECONDS)
+
             if self._connection_error is not None and _is_refusal(self._connection_error):
                 raise failure(self._connection_error, f"{self.name} refuses the connection")
+            if self._connection_error is not None and not settings:
+                settings = OUTAGE_SETTINGS
+                self._admins.pop(lifecycle.forks, None)
+                attempts[:] = [start_attempt(self.client(AdminClient, **settings))]
             if retry.passed() and deadline.left() > FIRST_TRY_SECONDS / 2:
-                admin = self.client(AdminClient)
+                attempts[1:] = [start_attempt(self.client(AdminClient, **settings))]
                 retry = Deadline(FIRST_TRY_SECONDS)
-                attempts[1:] = [(admin, admin.describe_cluster(request_timeout=deadline.left()))]
         _, first_future = attempts[0]
         return first_future
 
