@@ -58,6 +58,7 @@ class KeyExtent(NamedTuple):
     last_count: int | None = None
     reopen: "Callable[[int], OpenRead] | None" = None
     """For `tail`: opens a reader of fewer stored records, to make room for those that a transaction has sent."""
+    is_reversed: bool = False
 
 
 class FollowerExtent(NamedTuple):
@@ -114,7 +115,7 @@ def transaction_of(scope: Scope | None) -> "Transaction | None":
 class CheckedReader:
     """A `Reader` with its extents. Its user calls `count` before each request for records, if `may_be_enclosed`.
 
-    Inside a transaction, a key's history continues with the records that this has sent.
+    Inside a transaction, a key's history continues with the records that this has sent. In reverse, they come first.
     """
 
     def __init__(self, backend: Backend, read: OpenRead) -> None:
@@ -127,6 +128,8 @@ class CheckedReader:
         """The last scope in which the read has counted."""
         self._sent_records: deque[Fetched] = deque()
         """What the transaction of that scope had sent with the key."""
+        self._leading_records: deque[Fetched] = deque()
+        """For a reverse read, what the transaction in which it began had sent with the key, the newest first."""
 
     def uncounted_scope(self) -> Scope | None:
         """Return the scope that encloses the caller, if the read has yet to count in it. This never blocks."""
@@ -158,11 +161,18 @@ class CheckedReader:
             sent_records = transaction._count_history(extent, is_tentative=is_in_task)
             if sent_records and extent.reopen and extent.last_count and not self._has_begun:
                 self._reader = extent.reopen(extent.last_count - len(sent_records)).reader
-            self._sent_records = deque(_sent_since(extent.start, sent_records))
+
+            sent_records = _sent_since(extent.start, sent_records)
+            if not extent.is_reversed:
+                self._sent_records = deque(sent_records)
+            elif not self._has_begun:
+                self._leading_records = deque(reversed(sent_records))
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next records, passed through `decode`. Raises StopIteration after the last one."""
         self._has_begun = True
+        if self._leading_records:
+            return take_first(self._leading_records, decode)
         if self._reader is not None:
             try:
                 return self._reader.take(decode, timeout)

@@ -48,6 +48,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
         "kafkalite consume shop.klite orders",
         "kafkalite consume shop.klite orders -o -10 --follow",
         "kafkalite consume shop.klite orders --key alice",
+        "kafkalite consume shop.klite orders --key alice --reverse -n 20",
         "kafkalite consume shop.klite orders refunds -o @-1h --until @-30m --json",
         r"kafkalite consume shop.klite orders -p 0 -o 42 -n 1 -f '%p %o %d{iso} %k %v %h\n'",
         r"kafkalite consume shop.klite blobs -f '%V{big4}%v' > blobs.bin",
@@ -58,6 +59,7 @@ Batch = kafkalite.RecordBatch[bytes, bytes | None]
 @start_option
 @until_option
 @click.option("-F", "--follow", is_flag=True, help="Wait for new records at the end, until Ctrl-C.")
+@click.option("--reverse", is_flag=True, help="Print the same records in the opposite order, the newest first.")
 @click.option("-n", "--count", type=click.IntRange(min=0), metavar="N", help="Stop after N records.")
 @partitions_option(help="Read only this partition. May be repeated.")
 @click.option(
@@ -99,6 +101,7 @@ def consume(
     start: PositionSpec,
     until: PositionSpec | None,
     follow: bool,
+    reverse: bool,
     count: int | None,
     partitions: Sequence[int],
     key: str | None,
@@ -122,6 +125,8 @@ def consume(
     """
     if follow and until is not None:
         raise click.UsageError("--follow and --until cannot be combined: omit one")
+    if reverse and (follow or latest):
+        raise click.UsageError("--reverse cannot be combined with --follow or --latest: omit one")
     if as_json and template != PLAIN:
         raise click.UsageError("--format and --json both set the format: omit one")
     if latest and (follow or until is not None or partitions or start.kind != "earliest"):
@@ -141,8 +146,8 @@ def consume(
         if latest:
             batches = _latest(opened, keys)
         else:
-            scans = list(_scans(opened, keys, partitions, start, until, follow=follow))
-            batches = _read_all(scans, follow=follow)
+            scans = list(_scans(opened, keys, partitions, start, until, follow=follow, reverse=reverse))
+            batches = _read_reversed(scans) if reverse else _read_all(scans, follow=follow)
 
         decoder = None if is_raw else Decoder(opened, topics, template)
         render = partial(_render, show, decoder, as_json=as_json)
@@ -221,6 +226,7 @@ def _scans(
     until: PositionSpec | None,
     *,
     follow: bool,
+    reverse: bool,
 ) -> Iterator[ReadRange]:
     """Yield the ranges to read, in order. Each requested partition is its own range."""
     for name, key in keys.items():
@@ -236,7 +242,8 @@ def _scans(
         bounds = {number: known[number] for number in selected}
         resolve = partial(PositionSpec.resolve, topic=topic, bounds=bounds, key=key, is_chosen=bool(partitions))
 
-        begin = resolve(start)
+        # A reverse read reaches its start last, when retention may have moved the earliest offset.
+        begin = "earliest" if reverse and start.kind == "earliest" else resolve(start)
         if follow:
             finish = None
         elif until is None or until.kind == "latest":
@@ -266,6 +273,13 @@ def _read_all(scans: Sequence[ReadRange], *, follow: bool) -> Iterator[Batch]:
     for scan in scans:
         Thread(target=_follow, args=(scan, arrived), daemon=True).start()
     return _arriving(arrived)
+
+
+def _read_reversed(scans: Sequence[ReadRange]) -> Iterator[Sequence[RawRecord]]:
+    """Yield the records of the scans from the last to the first."""
+    for topic, partition, start, until, key in reversed(scans):
+        for record in topic.read(partition, key=key_argument(key), start=start, until=until, reverse=True):
+            yield [record]
 
 
 def _follow(scan: ReadRange, arrived: "Queue[Batch | BaseException]") -> None:
