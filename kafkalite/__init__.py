@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from kafkalite.api.consumer_group import ConsumerGroup
     from kafkalite.api.dead_letters import DeadLetter, dead_letters, resend
     from kafkalite.api.producer import Producer
+    from kafkalite.api.projection import Projection
     from kafkalite.api.query_result import QueryResult, Row
     from kafkalite.api.retries import Defer, DoNotRetry, RetryAfter
     from kafkalite.api.share_group import ShareGroup
@@ -136,6 +137,7 @@ __all__ = [
     "OffsetRanges",
     "OutcomeUnknownError",
     "Producer",
+    "Projection",
     "QueryError",
     "QueryResult",
     "Record",
@@ -188,6 +190,7 @@ _LAZY = {
     "MSGPACK": "kafkalite.formats.serde",
     "OffsetRanges": "kafkalite.model",
     "Producer": "kafkalite.api.producer",
+    "Projection": "kafkalite.api.projection",
     "QueryResult": "kafkalite.api.query_result",
     "Record": "kafkalite.model",
     "RecordBatch": "kafkalite.api.batches",

@@ -28,6 +28,7 @@ from kafkalite.api.periods import PeriodReader, period_of
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult, refuse_query
+from kafkalite.api.read_model import Connection
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.callbacks import is_in_producer_callback
 from kafkalite.backend.protocols import Backend, RemoteAccess, ShareConfig
@@ -365,6 +366,35 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         # In a task, the query's own lookups must not become preconditions.
         with enclosing.suspended():
             return QueryResult(run(self, query, parameters, topics), self._backend)
+
+    def projection(
+        self, name: str, topic: Topic[K, V], connection: Connection, apply: Callable[[Record[K, V], Any], object]
+    ) -> "kafkalite.Projection[K, V]":
+        """Return a projection, which applies each record of a topic to your own database exactly once.
+
+        Call its `catch_up` before a query, or its `run` in a process of its own. Its position is a row of the table
+        `kafkalite_projections` in that database. Its lag shows as that of the group `kafkalite-projection-NAME`.
+
+        Args:
+            name: Identifies the position and the group. A new name starts at the topic's first record, which is how
+                you rebuild beside the old tables.
+            topic: The topic, whose types decode the records.
+            connection: A DB-API 2.0 connection, as from `sqlite3`, `duckdb` or `psycopg`. It stays yours to close. If
+                it is always in a transaction, as psycopg's is by default, the projection first commits that one.
+            apply: Called as `apply(record, cursor)`, in the order of each partition. It must write only through the
+                cursor, and neither commit nor roll back. After a rollback, it gets the same records again.
+
+        Returns:
+            The projection. It has not used the database yet.
+
+        Raises:
+            ConfigError: An argument is not valid.
+            UnsupportedError: The store is Apache Kafka, or a kafkalite server that is too old.
+        """
+        from kafkalite.api.projection import Projection
+
+        self._handle.check_open()
+        return Projection(self, name, self._own_topic(topic), connection, apply)
 
     # Producers
 

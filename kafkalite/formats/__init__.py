@@ -8,7 +8,7 @@ Modules:
     codec/      Kafka's message schemas, and the records of the internal logs
     addresses   the constants that locate data in a store
     shapes      validates untrusted MessagePack values
-    position_groups  the ids of the groups that only show how far a mirror has come
+    position_groups  the ids of the groups that only show how far a mirror or a projection has come
 
     serde/      converts users' keys and values to and from bytes
     avro        decodes Avro
