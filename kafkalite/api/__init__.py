@@ -28,6 +28,11 @@ Modules:
     retries         the exceptions with which a handler controls its retry
     dead_letters    lists and resends dead letters
 
+    projection      `Projection`: applies a topic to the user's database
+    projection_position
+                    how far a projection has come, and whether the topic still matches that
+    read_model      the transactions of that database, for each driver
+
     query_result    the result of an SQL query
     export/         Arrow tables and files
     display         tables for `repr` and Jupyter

@@ -5,7 +5,7 @@ Only type checkers read these. The methods themselves name each argument, with i
 
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Literal, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar
 
 from kafkalite.config import ConfigMapping, GroupSettings, TopicSettings
 from kafkalite.model import Headers, TopicPartition
@@ -101,3 +101,16 @@ class TxSendManyOptions(SendManyOptions, _Conditions, total=False):
     """The options of `Transaction.send_many`."""
 
     validate: bool
+
+
+class Connection(Protocol):
+    """A connection of a DB-API 2.0 driver (PEP 249)."""
+
+    def cursor(self) -> Any:
+        """Return a new cursor."""
+
+    def commit(self) -> object:
+        """Commit the current transaction."""
+
+    def rollback(self) -> object:
+        """Roll back the current transaction."""

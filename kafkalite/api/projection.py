@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any, Final
 from kafkalite.api import enclosing
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.options import Connection
 from kafkalite.api.projection_position import Bounds, PartitionPosition, ProjectionPosition
-from kafkalite.api.read_model import MAX_NAME_BYTES, Connection, ReadModel, TryAgainError
+from kafkalite.api.read_model import MAX_NAME_BYTES, ReadModel, TryAgainError
 from kafkalite.api.topic import Topic
 from kafkalite.backend.protocols import Fetched
 from kafkalite.errors import (
@@ -32,7 +33,6 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.position_groups import PROJECTION_PREFIX
 from kafkalite.model import GroupMetadata, Record, TopicPartition
-from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.log import rarely
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -61,8 +61,6 @@ class Projection[K, V]:
     Attributes:
         name: The projection's name.
     """
-
-    __reduce__ = refuse_pickling("projection")
 
     def __init__(
         self,

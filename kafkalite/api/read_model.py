@@ -18,11 +18,11 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from types import ModuleType
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
+from kafkalite.api.options import Connection
 from kafkalite.errors import ConfigError, TransactionStateError
 
-TABLE: Final = "kafkalite_projections"
 MAX_NAME_BYTES: Final = 200
 APPLYING: Final = "applying"
 
@@ -35,19 +35,6 @@ _CONFLICT_STATES: Final = ("40001", "40P01", "55P03", "23505", "42P07", "42710")
 
 class TryAgainError(Exception):
     """A projection cannot proceed yet, and has changed nothing. The message says what it waits for."""
-
-
-class Connection(Protocol):
-    """A connection of a DB-API 2.0 driver (PEP 249)."""
-
-    def cursor(self) -> Any:
-        """Return a new cursor."""
-
-    def commit(self) -> object:
-        """Commit the current transaction."""
-
-    def rollback(self) -> object:
-        """Roll back the current transaction."""
 
 
 class ReadModel:
@@ -72,7 +59,7 @@ class ReadModel:
         with self._transaction() as cursor:
             if not self._has_table:
                 columns = f"name VARCHAR({MAX_NAME_BYTES}) PRIMARY KEY, offsets TEXT NOT NULL"
-                self._execute(cursor, f"CREATE TABLE IF NOT EXISTS {TABLE} ({columns})")
+                self._execute(cursor, f"CREATE TABLE IF NOT EXISTS kafkalite_projections ({columns})")
             position = self._select(cursor)
         self._has_table = True
         return position
@@ -81,10 +68,12 @@ class ReadModel:
         """Lock the position, and commit the result of `change(position, cursor)` with what that has written."""
         with self._transaction() as cursor:
             # Any database locks a row for a write. In SQLite, only a transaction's first statement waits for the lock.
-            self._execute(cursor, f"UPDATE {TABLE} SET offsets = offsets WHERE name = ?", self._name)
+            self._execute(cursor, "UPDATE kafkalite_projections SET offsets = offsets WHERE name = ?", self._name)
             position = self._select(cursor)
             if position is None:
-                self._execute(cursor, f"INSERT INTO {TABLE} (name, offsets) VALUES (?, ?)", self._name, APPLYING)
+                self._execute(
+                    cursor, "INSERT INTO kafkalite_projections (name, offsets) VALUES (?, ?)", self._name, APPLYING
+                )
             else:
                 self._store(cursor, APPLYING)
 
@@ -93,7 +82,7 @@ class ReadModel:
             self._store(cursor, position)
 
     def _select(self, cursor: Any) -> str | None:
-        self._execute(cursor, f"SELECT offsets FROM {TABLE} WHERE name = ?", self._name)
+        self._execute(cursor, "SELECT offsets FROM kafkalite_projections WHERE name = ?", self._name)
         rows = cursor.fetchall()
         if not rows:
             return None
@@ -103,7 +92,7 @@ class ReadModel:
         return value.decode() if isinstance(value, bytes) else str(value)
 
     def _store(self, cursor: Any, position: str) -> None:
-        self._execute(cursor, f"UPDATE {TABLE} SET offsets = ? WHERE name = ?", position, self._name)
+        self._execute(cursor, "UPDATE kafkalite_projections SET offsets = ? WHERE name = ?", position, self._name)
 
     def _execute(self, cursor: Any, statement: str, *values: str) -> None:
         """Run a statement whose placeholders are question marks, in the driver's parameter style."""

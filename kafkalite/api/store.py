@@ -23,12 +23,11 @@ from kafkalite.api.batches import Batches
 from kafkalite.api.checked_reads import CheckedRuns, Extent, OpenRead, resolve_scan
 from kafkalite.api.following import Follower
 from kafkalite.api.handle import Handle, finish_sends, producer_defaults
-from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
+from kafkalite.api.options import Connection, GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.periods import PeriodReader, period_of
 from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult, refuse_query
-from kafkalite.api.read_model import Connection
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.callbacks import is_in_producer_callback
 from kafkalite.backend.protocols import Backend, RemoteAccess, ShareConfig

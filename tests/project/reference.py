@@ -79,7 +79,7 @@ API_PAGES = {
     "api/store.md": ApiPage(
         "Stores",
         "Most programs call `connect`, and get every other object from the `Store` that it returns.",
-        "connect Store",
+        "connect Store Projection",
     ),
     "api/topic.md": ApiPage(
         "Topics and records",

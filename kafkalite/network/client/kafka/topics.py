@@ -172,6 +172,9 @@ class KafkaTopics:
     def delete_key(self, topic: TopicState, key: bytes) -> int:
         raise unsupported("delete_key()", "append a tombstone to a compacted topic, or use a kafkalite store or server")
 
+    def settled_bounds(self, topic: TopicState) -> list[tuple[int, int]] | None:
+        raise unsupported("projection()", "use a consumer group, or keep the topic in a kafkalite store or server")
+
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         return {}  # Kafka does not tell, but it never compacts the active segment
 
