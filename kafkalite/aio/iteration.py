@@ -253,7 +253,7 @@ class BatchIterator[K, V](AsyncIterator[RecordBatch[K, V]]):
 
 
 class RecordIterator[K, V](AsyncIterator[Record[K, V]]):
-    """An asynchronous iterator of records, returned by `read`, `items` and `tail`.
+    """An asynchronous iterator of records, returned by `read`, `items` and `tail`, or of the keys of `keys`.
 
     Records are ordered within each partition. Only one task at a time may wait on the iterator. It can be used again
     after an error, and cancellation does not skip any record.
@@ -269,9 +269,11 @@ class RecordIterator[K, V](AsyncIterator[Record[K, V]]):
         *,
         in_thread: bool = False,
         followed: Sequence[str] = (),
+        may_block: bool = False,
     ) -> None:
-        """`followed` names the topics of a read without an end."""
-        self._feed = _create_feed(owner._context, begin, in_thread=in_thread)
+        """`followed` names the topics of a read without an end. With `may_block`, even a local reader gets a thread."""
+        context = owner._context
+        self._feed = ThreadFeed(context, begin) if may_block else _create_feed(context, begin, in_thread=in_thread)
         self._owner = owner
         self._timeout = timeout
         self._followed = followed

@@ -1,8 +1,10 @@
 """Mirrors and readers over kafka://, whose source is replaced; unusual records into and out of a served store."""
 
 import shutil
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +14,13 @@ import kafkalite
 from kafkalite import OffsetConflictError
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
-from kafkalite.errors import CorruptRecordError, OffsetOutOfRangeError, TopicSettingsError, UnknownTopicError
+from kafkalite.errors import (
+    CorruptRecordError,
+    KafkaTimeoutError,
+    OffsetOutOfRangeError,
+    TopicSettingsError,
+    UnknownTopicError,
+)
 from kafkalite.formats.records import envelope, kafka_v2
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
@@ -169,3 +177,37 @@ def test_a_header_name_that_is_not_utf_8_is_a_clear_error(served: Served) -> Non
     engine_of(served.store).append([Append(state.log_ids[0], batch, state)])
     with kafkalite.connect(served.url) as remote, pytest.raises(CorruptRecordError, match="not UTF-8"):
         list(remote.topic("odd").read())
+
+
+@pytest.mark.parametrize("is_source_served", [False, True])
+def test_a_copy_has_the_same_settings_with_and_without_a_server(
+    is_source_served: bool, open_store: OpenStore, tmp_path: Path
+) -> None:
+    source, copy, local_copy = (open_store(tmp_path / f"{name}.klite") for name in ("source", "copy", "local"))
+    chats = source.topic("chats", partitions=2, key_index=True, cleanup_policy="compact", delete_retention_ms=5)
+    chats.append_many([b"hello", b"bye"], keys=[b"a", b"a"])
+
+    Mirror(source.path, local_copy.path).run(until="end")
+    with kafkalite.serve(source if is_source_served else copy, port=0) as server:
+        url = f"kafka://{server.bootstrap}"
+        mirroring = Mirror(url, copy.path) if is_source_served else Mirror(source.path, url)
+        mirroring.run(until="end")
+
+    assert copy.topic("chats").settings == local_copy.topic("chats").settings
+    assert [record.value for record in copy.topic("chats").items()] == [b"bye"]
+
+
+@pytest.mark.full
+def test_connecting_to_a_server_that_is_down_backs_off() -> None:
+    connection_count = 0
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        listener.settimeout(0.05)
+        url = f"kafka://127.0.0.1:{listener.getsockname()[1]}"
+        connecting = threads.submit(kafkalite.connect, url, config={"socket.connection.setup.timeout.ms": 4000})
+        while not connecting.done():
+            with suppress(TimeoutError):
+                listener.accept()[0].close()
+                connection_count += 1
+
+    assert isinstance(connecting.exception(), KafkaTimeoutError)
+    assert connection_count < 40  # Without a backoff, librdkafka connects 20 times a second.
