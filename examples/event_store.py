@@ -20,7 +20,7 @@ from threading import Barrier, Thread
 import msgspec
 
 import kafkalite
-from kafkalite import Topic
+from kafkalite import Record, Topic
 
 
 class Deposited(msgspec.Struct, tag=True):
@@ -38,10 +38,7 @@ class Withdrawn(msgspec.Struct, tag=True):
 Event = Deposited | Withdrawn
 Events = Topic[str, Event]
 
-SCHEMA = """
-    CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, balance INTEGER);
-    CREATE TABLE IF NOT EXISTS position AS SELECT 0 AS next;
-"""
+SCHEMA = "CREATE TABLE balances (account TEXT PRIMARY KEY, balance INTEGER)"
 ADD_TO_BALANCE = "INSERT INTO balances VALUES (?, ?) ON CONFLICT DO UPDATE SET balance = balance + excluded.balance"
 
 
@@ -80,13 +77,9 @@ def withdraw(events: Events, account: str, amount: int, barrier: Barrier) -> Non
             return
 
 
-def project(events: Events, database: sqlite3.Connection) -> None:
-    """Apply new events to a table. The position is saved in the same transaction, so each one is applied once."""
-    (start,) = database.execute("SELECT next FROM position").fetchone()
-    for batch in events.batches(start=start):
-        with database:
-            database.executemany(ADD_TO_BALANCE, [(record.key, balance_change(record.value)) for record in batch])
-            database.execute("UPDATE position SET next = ?", (batch.offsets[-1] + 1,))
+def apply(record: Record[str, Event], cursor: sqlite3.Cursor) -> None:
+    """Apply an event to the table of balances. The projection does this exactly once for each event."""
+    cursor.execute(ADD_TO_BALANCE, (record.key, balance_change(record.value)))
 
 
 def main() -> None:
@@ -96,13 +89,14 @@ def main() -> None:
         kafkalite.connect(Path(directory) / "bank.klite") as store,
         closing(sqlite3.connect(Path(directory) / "balances.db")) as database,
     ):
-        database.executescript(SCHEMA)
+        database.execute(SCHEMA)
         events: Events = store.topic("events", key=str, value=kafkalite.json(Event), key_index=True)
+        balances = store.projection("balances", events, database, apply)
 
         # An expected offset of -1 means that the account must have no events yet.
-        events.append_many([Deposited(60), Deposited(40)], keys=["a1", "a1"], expected_key_offset=-1)
+        events.append_many([Deposited(60), Deposited(40)], key="a1", expected_key_offset=-1)
         events.append(Deposited(7), key="b2", expected_key_offset=-1)
-        project(events, database)
+        balances.catch_up()
 
         barrier = Barrier(2, timeout=30)
         threads = [Thread(target=withdraw, args=(events, "a1", 80, barrier)) for _ in range(2)]
@@ -113,7 +107,7 @@ def main() -> None:
 
         for record in events.read():
             print(f"{record.offset}: {record.key} {record.value}")
-        project(events, database)
+        balances.catch_up()
         print("balances:", database.execute("SELECT * FROM balances ORDER BY account").fetchall())
 
         events.delete_key("b2")

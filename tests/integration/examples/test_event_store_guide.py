@@ -1,17 +1,13 @@
-"""The event store guide's process manager, projection and erasure, taken from the page, under kills and races."""
+"""The event store guide's process manager, snapshots and erasure, taken from the page, under kills and races."""
 
 import ast
-import itertools
-import os
 import random
-import signal
-import sqlite3
 import subprocess
 import sys
+import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, chdir, closing, contextmanager
-from functools import partial
+from collections.abc import Iterator
+from contextlib import chdir, closing, contextmanager
 from pathlib import Path
 from types import ModuleType
 
@@ -20,12 +16,11 @@ import pytest
 import kafkalite
 from tests.integration.examples.recipes_kit import RECIPE, sweep
 from tests.kit import budget
-from tests.kit.forks import Board, Forked, until
 from tests.project.docs_kit import DOCS, blocks
 
 DAY_S = 86_400
-DEMONSTRATION = ("print(", "with ", "gift = ")
-INTERRUPTED_FUNCTIONS = {"issue", "redeem", "apply", "project", "erase"}
+DEMONSTRATION = ("print(", "with ", "gift = ", "page = ")
+INTERRUPTED_FUNCTIONS = {"issue", "redeem", "apply", "erase", "load", "save_snapshot", "transfer"}
 NO_CHANGE = ("", "")
 
 
@@ -68,7 +63,7 @@ def check_vouchers(bank: ModuleType, deposit: int) -> Counter[str]:
         )
         assert balances[record.key] >= 0, "overdrawn"
     assert {task.reason for task in bank.app.find("READY", "RUNNING", "FAILED")} <= {"ValueError: refused"}
-    bank.project()
+    bank.balances.catch_up()
     assert dict(bank.database.execute("SELECT * FROM balances")) == dict(balances)
     return Counter(record.key for record in paid)
 
@@ -181,142 +176,53 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
     assert kills
 
 
-# A projection of several partitions, with a group
-
-PARTITIONS = 4
-ACCOUNTS = [f"account-{number}" for number in range(12)]
-HAS_STALLED, MAY_RESUME, HAS_RESUMED = range(3)
-"""The cells of the board that a stalling projector shares with the test."""
+# Snapshots and projections
 
 
-def create_events(directory: Path) -> None:
-    with kafkalite.connect(directory / "bank.klite") as store:
-        store.topic("events", partitions=PARTITIONS, key_index=True)
+def test_a_snapshot_never_hides_an_event(tmp_path: Path) -> None:
+    def deposit_and_save(directory: Path) -> None:
+        with ledger(directory) as bank:
+            bank.events.append(bank.Deposited(10), key="a")
+            bank.save_snapshot("a")
+
+    def verify(directory: Path) -> None:
+        with ledger(directory) as bank:
+            records = list(bank.events.read())
+            deposits = [record for record in records if isinstance(record.value, bank.Deposited)]
+            assert bank.load("a") == (10 * len(deposits), records[-1].offset)
+
+    sweep(tmp_path, "rival", deposit_and_save, deposit_and_save, verify)
 
 
-def append_events(directory: Path, model: Counter[str], chance: random.Random) -> None:
-    """Append events for every account, and apply them to the model."""
-    with ledger(directory) as bank, bank.store.transaction() as tx:
-        for account in ACCOUNTS:
-            deposit = chance.randrange(100, 1000)
-            withdrawal = chance.randrange(100)
-            tx.send(bank.events, bank.Deposited(deposit), key=account)
-            tx.send(bank.events, bank.Withdrawn(withdrawal), key=account)
-            model[account] += deposit - withdrawal
+def test_a_transfer_conflicts_with_a_withdrawal_after_its_backward_read(tmp_path: Path) -> None:
+    def prepare(directory: Path) -> None:
+        with ledger(directory) as bank:
+            bank.events.append(bank.Deposited(100), key="a")
+            bank.save_snapshot("a")
+
+    def work(directory: Path) -> None:
+        with ledger(directory) as bank:
+            bank.transfer(uuid.uuid4().hex, "a", "b", 60)
+
+    def verify(directory: Path) -> None:
+        with ledger(directory) as bank:
+            assert bank.load("a").balance == 40
+
+    sweep(tmp_path, "rival", prepare, work, verify)
 
 
-def projector(directory: Path, change: tuple[str, str] = NO_CHANGE) -> None:
-    with ledger(directory, change) as bank:
-        bank.run_projector()
-
-
-def dying_projector(directory: Path, change: tuple[str, str], fatal_statement: int) -> None:
-    """Project until the process is killed, just before its SQL statement with that number."""
-    statements = itertools.count()
-
-    def count_statement(_: str) -> None:
-        if next(statements) == fatal_statement:
-            os.kill(os.getpid(), signal.SIGKILL)
-
-    with ledger(directory, change) as bank:
-        bank.database.set_trace_callback(count_statement)
-        bank.run_projector()
-
-
-def stalling_projector(directory: Path, change: tuple[str, str], board: Board) -> None:
-    """Stall between reading the first batch and applying it, for longer than the group waits."""
-    with ledger(directory, change) as bank:
-        apply = bank.apply
-
-        def stall_and_apply(batch: object) -> None:
-            board[HAS_STALLED] = 1
-            until(lambda: board[MAY_RESUME], "permission to resume")
-            apply(batch)
-            board[HAS_RESUMED] = 1
-
-        bank.apply = stall_and_apply
-        bank.store.consumer_group = partial(bank.store.consumer_group, max_poll_interval_ms=300)
-        bank.run_projector()
-
-
-def read_table(directory: Path, table: str) -> dict[object, int]:
-    # The connection is short-lived, because a forked child must not inherit one.
-    with closing(sqlite3.connect(directory / "balances.db", timeout=60)) as database:
-        return dict(database.execute(f"SELECT * FROM {table}"))
-
-
-def wait_until_projected(directory: Path) -> None:
-    with ledger(directory) as bank:
-        ends = {record.partition: record.offset + 1 for record in bank.events.read()}
-    assert len(ends) == PARTITIONS
-    until(lambda: read_table(directory, "positions") == ends, "the projectors to reach the end")
-
-
-def project_under_faults(directory: Path, seed: int, change: tuple[str, str] = NO_CHANGE) -> None:
-    chance = random.Random(seed)
-    model = Counter[str]()
-    board = Board()
-    create_events(directory)
-    append_events(directory, model, chance)
-
-    with ExitStack() as children:
-
-        def start(work: Callable[..., None], *arguments: object) -> Forked:
-            return children.enter_context(closing(Forked(work, directory, change, *arguments)))
-
-        stalled = start(stalling_projector, board)
-        until(lambda: board[HAS_STALLED], "the first owner to stall")
-
-        for _ in range(3):
-            victims = [start(dying_projector, chance.randrange(20)) for _ in range(2)]
-            # Events keep arriving, so each victim reaches its fatal statement.
-            while any(victim.is_running() for victim in victims):
-                append_events(directory, model, chance)
-            assert [victim.wait() for victim in victims] == [-signal.SIGKILL] * 2
-
-        survivors = [start(projector), start(projector)]
-        wait_until_projected(directory)
-        assert read_table(directory, "balances") == model, "wrong after the kills"
-
-        board[MAY_RESUME] = 1
-        until(lambda: board[HAS_RESUMED], "the first owner to apply its old batch")
-        assert read_table(directory, "balances") == model, "applied twice"
-
-        survivors.pop().kill()
-        append_events(directory, model, chance)
-        wait_until_projected(directory)
-        assert read_table(directory, "balances") == model
-        assert stalled.is_running()
-
-
-@pytest.mark.gate
-def test_a_group_projects_each_event_once_under_kills_and_a_stall(tmp_path: Path, seed: int) -> None:
-    project_under_faults(tmp_path, seed)
-
-
-@pytest.mark.full
-def test_canary_the_projection_needs_its_check_of_the_position(tmp_path: Path, seed: int) -> None:
-    with pytest.raises(AssertionError, match="applied twice"):
-        project_under_faults(tmp_path, seed, ("record.offset < start", "False"))
-
-
-def test_a_group_rebuilds_a_deleted_projection_after_an_erasure(tmp_path: Path, seed: int) -> None:
-    model = Counter[str]()
-    create_events(tmp_path)
-    append_events(tmp_path, model, random.Random(seed))
+def test_a_deleted_projection_is_rebuilt_after_an_erasure(tmp_path: Path) -> None:
+    with kafkalite.connect(tmp_path / "bank.klite") as store:
+        store.topic("events", partitions=4, key_index=True)
     with ledger(tmp_path) as bank:
-        bank.run_projector(until="end")
-        # These accounts include the first event of a partition, where the rebuild starts.
-        for account in ACCOUNTS[:6]:
-            bank.accounts.append(account, key="customer")
-            del model[account]
-        bank.erase("customer")
+        add_customers(bank)
+        erase(bank)
     (tmp_path / "balances.db").unlink()
 
-    with closing(Forked(projector, tmp_path)), closing(Forked(projector, tmp_path)):
-        wait_until_projected(tmp_path)
+    with ledger(tmp_path) as bank:
+        bank.balances.catch_up()
 
-    assert read_table(tmp_path, "balances") == model
+        check_erased(bank, tmp_path)
 
 
 # Erasure
@@ -344,8 +250,8 @@ def add_customers(bank: ModuleType) -> None:
         bank.accounts.append(account, key=customer)
         for amount in amounts:
             bank.events.append(bank.Deposited(amount), key=account)
-            bank.snapshots.append(list(bank.load(account)), key=account)
-            bank.project()
+            bank.save_snapshot(account)
+            bank.balances.catch_up()
 
 
 def erase(bank: ModuleType) -> None:
@@ -379,7 +285,6 @@ def test_no_file_has_the_amounts_of_an_erased_customer(tmp_path: Path, journal_m
 @pytest.mark.parametrize(
     "omitted",
     [
-        "snapshots.delete_key(account.value)",
         "events.delete_key(account.value)",
         "events.append(Erased(), key=account.value)",
         "accounts.delete_key(customer)",
@@ -425,5 +330,5 @@ def test_a_purge_after_seven_days_erases_the_arguments_of_tasks(tmp_path: Path) 
             assert bank.store.compact(purge=True).problems == ()
             assert files_with(tmp_path, VOUCHER) == set()
             assert bank.app.run_due(skip_delays=True) == 1  # the timeout must not bring the account back
-        bank.project()
+        bank.balances.catch_up()
         check_erased(bank, tmp_path)
