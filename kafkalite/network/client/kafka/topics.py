@@ -38,6 +38,8 @@ from kafkalite.system import clock
 
 METADATA_SECONDS: Final = 300
 """The age at which a producer looks for new partitions of a topic: Kafka's `metadata.max.age.ms`."""
+ESTIMATED_RECORD_BYTES: Final = 128
+"""Kafka does not report the size of a range of offsets, so a reverse read assumes records of this size."""
 
 
 class RemoteTopicStates:
@@ -174,6 +176,9 @@ class KafkaTopics:
 
     def settled_bounds(self, topic: TopicState) -> list[tuple[int, int]] | None:
         raise unsupported("projection()", "use a consumer group, or keep the topic in a kafkalite store or server")
+
+    def start_of_last(self, topic: TopicState, partition: int, end: int, max_bytes: int) -> int:
+        return max(0, end - max(1, max_bytes // ESTIMATED_RECORD_BYTES))
 
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         return {}  # Kafka does not tell, but it never compacts the active segment

@@ -20,7 +20,7 @@ from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key
 from kafkalite.local.groups.admin import list_groups
 from kafkalite.local.read import key_list
-from kafkalite.local.read.log_reader import replacement_ends, settled_bounds
+from kafkalite.local.read.log_reader import replacement_ends, settled_bounds, start_of_last
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
 from kafkalite.network.protocol.extension import ErrorDetails
@@ -303,6 +303,8 @@ _ROWS: Final = (
            handler=lambda call, topic, key: delete_key(call.broker.engine, topic, key, call.charge)),
     Method(Topics.settled_bounds, _needs("DESCRIBE", "TOPIC"), READS,
            handler=lambda call, topic: settled_bounds(call.broker.engine, topic)),
+    Method(Topics.start_of_last, _needs("READ", "TOPIC"), READS,
+           handler=lambda call, *arguments: start_of_last(call.broker.engine, *arguments)),
     Method(Topics.replacement_ends, _needs("DESCRIBE", "TOPIC"), READS,
            handler=lambda call, topic, starts: replacement_ends(call.broker.engine, topic, starts)),
     Method(Topics.keys, _needs("READ", "TOPIC"), READS,
