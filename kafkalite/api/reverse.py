@@ -43,7 +43,7 @@ class KeyWindow(NamedTuple):
     start: int | None
     """None for the log start offset."""
     end: int
-    max_records: int = FIRST_KEY_RECORDS
+    max_records: int
     first_page: KeyPage | None = None
     """Set if the window was looked up already."""
 
@@ -71,7 +71,7 @@ class ScanWindow(NamedTuple):
     end: int
     read_end: int | None
     """Where the whole read ends, if it must miss no key that compaction moves past there."""
-    max_bytes: int = FIRST_SCAN_BYTES
+    max_bytes: int
 
     def read(self, backend: Backend) -> "tuple[deque[Fetched], Window | None]":
         """Return the records in ascending order, and the window before them, if any."""
@@ -127,7 +127,8 @@ def scan_windows(backend: Backend, source: Source, until: Until) -> list[ScanWin
     for partition, start, _ in source.ranges:
         end = ends[partition]
         if start < end:
-            windows.append(ScanWindow(source, partition, start, end, read_end=end if until == "end" else None))
+            read_end = end if until == "end" else None
+            windows.append(ScanWindow(source, partition, start, end, read_end, FIRST_SCAN_BYTES))
     return windows
 
 

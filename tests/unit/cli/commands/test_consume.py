@@ -45,6 +45,30 @@ def test_start_and_end_positions(run: Run, orders: Path, options: tuple[str, ...
     assert sorted(result.stdout.split()) == list(values)
 
 
+@pytest.mark.parametrize(
+    ("options", "values"),
+    [
+        (("-p", "0", "-p", "1"), "edcba"),
+        (("-p", "0", "-n", "2"), "cb"),
+        (("-p", "0", "-o", "-2"), "cb"),
+        (("-p", "0", "--until", "2"), "ba"),
+        (("-o", "@2", "--until", "@4"), "cb"),
+    ],
+)
+def test_reverse_prints_the_newest_first(run: Run, orders: Path, options: tuple[str, ...], values: str) -> None:
+    result = run("consume", orders, "orders", "--reverse", *options)
+
+    assert result.stdout.split() == list(values)
+
+
+@pytest.mark.parametrize("option", ["--follow", "--latest"])
+def test_reverse_needs_a_range(run: Run, orders: Path, option: str) -> None:
+    result = run("consume", orders, "orders", "--reverse", option)
+
+    assert result.exit_code == 2
+    assert "--reverse cannot be combined" in result.stderr
+
+
 def test_a_period_has_its_records_in_any_order(run: Run, path: Path) -> None:
     with kafkalite.connect(path) as store:
         store.topic("t").append_many([b"a", b"b", b"c", b"d"], timestamps_ms=[2000, 9000, 1000, 3000])
