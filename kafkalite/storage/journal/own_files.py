@@ -100,7 +100,7 @@ def is_remnant(entry: Path) -> bool:
 
     if entry.is_dir():
         # The first entry of `run/` is the directory for the files of group members.
-        return name == "run" and ((entry / member_file.DIRECTORY).is_dir() or not _entries(entry))
+        return name == "run" and ((entry / member_file.DIRECTORY).is_dir() or all(map(_is_blank, _entries(entry))))
     if name == IGNORE_FILE_NAME:
         return SIGNATURE.startswith(_head(entry, len(SIGNATURE)).rstrip(b"\0"))
     # A power failure may leave zeros in place of any sector.

@@ -1,5 +1,6 @@
 """A Hypothesis state machine that compares the public API with a model."""
 
+import math
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -60,14 +61,22 @@ def offsets_of(form: Any, logs: Logs, default: Callable[[int], int]) -> dict[int
     return {partition: _offset_of(form, partition, log, default) for partition, log in enumerate(logs)}
 
 
+def _is_time(form: Any) -> bool:
+    return isinstance(form, datetime | timedelta)
+
+
+def _stamp_of(form: datetime | timedelta) -> int:
+    moment = form if isinstance(form, datetime) else datetime.now(UTC) - form
+    return round(moment.timestamp() * 1000)
+
+
 def _offset_of(form: Any, partition: int, log: list[Row], default: Callable[[int], int]) -> int:
     if isinstance(form, Mapping):
         return form.get(partition, default(partition))
     if isinstance(form, int):
         return form
-    if isinstance(form, datetime | timedelta):
-        moment = form if isinstance(form, datetime) else datetime.now(UTC) - form
-        stamp = moment.timestamp() * 1000
+    if _is_time(form):
+        stamp = _stamp_of(form)
         return next((offset for offset, row in enumerate(log) if row[2] >= stamp), len(log))
     return 0 if form == "earliest" else len(log)
 
@@ -322,8 +331,14 @@ class FaceMachine(StoreMachine):
         start = self._form(data, logs, ["earliest", "latest"])
         until = None if follow else self._form(data, logs, ["earliest", "latest", "end"])
         starts = offsets_of(start, logs, lambda _: 0)
-        ends = offsets_of(until, logs, lambda partition: len(logs[partition]))
-        expected_rows = {p: logs[p][starts[p] : ends[p]] for p in starts}
+        ends = offsets_of(None if _is_time(until) else until, logs, lambda partition: len(logs[partition]))
+        expected_rows = {p: list(enumerate(logs[p]))[starts[p] : ends[p]] for p in starts}
+
+        # A time selects records by their timestamps, unless the read follows the topic.
+        first_stamp = _stamp_of(start) if _is_time(start) and not follow else -math.inf
+        end_stamp = _stamp_of(until) if _is_time(until) else math.inf
+        for partition, numbered in expected_rows.items():
+            expected_rows[partition] = [(offset, row) for offset, row in numbered if first_stamp <= row[2] < end_stamp]
 
         # With two mappings, a partition that is in neither of them is not read.
         if isinstance(start, Mapping) and isinstance(until, Mapping):
@@ -331,10 +346,9 @@ class FaceMachine(StoreMachine):
                 expected_rows[partition] = []
 
         count = sum(map(len, expected_rows.values()))
-        actual_rows: dict[int, list[Row]] = {partition: [] for partition in expected_rows}
+        actual_rows: dict[int, list[tuple[int, Row]]] = {partition: [] for partition in expected_rows}
         for record in islice(topic.read(start=start, until=until), count + (0 if follow else 1)):
-            assert record.offset == starts[record.partition] + len(actual_rows[record.partition])
-            actual_rows[record.partition].append(row_of(record))
+            actual_rows[record.partition].append((record.offset, row_of(record)))
         assert actual_rows == expected_rows
 
     @precondition(lambda self: self.topics)
