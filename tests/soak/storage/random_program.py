@@ -32,6 +32,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import native
+from kafkalite.storage import catalog
 from kafkalite.system import clock, disk
 from tests.kit.manual_clock import ManualClock
 
@@ -413,6 +414,17 @@ def show_records(store: kafkalite.Store) -> None:
             show(f"records {name} {partition} {list(topic.read(partition))}")
 
 
+def mark_with_the_first_topic() -> None:
+    """Have the earlier version store the fact that later ones store with the first topic, so that journals compare."""
+    appends_of = catalog.appends_of
+
+    def with_fact(facts: Any) -> Any:
+        catalog.appends_of = appends_of
+        return appends_of([*facts, (("keeps_failures",), True)])
+
+    catalog.appends_of = with_fact
+
+
 def run(path: str, seed: int, stage: int, count: int, *, durability: Any, ending: str, kinds: str) -> None:
     manual_clock = ManualClock()
     now_ns = START_NS + stage * STAGE_NS
@@ -421,6 +433,8 @@ def run(path: str, seed: int, stage: int, count: int, *, durability: Any, ending
         disk.random_bytes = random.Random(f"bytes {seed} {stage}").randbytes
         TopicEncoder.next_keyless_partition = keyless_partition  # type: ignore[method-assign]
         store = kafkalite.connect(path, durability=durability, max_commit_bytes=MIB)
+        if stage == 0 and not hasattr(catalog, "KEEPS_FAILURES"):
+            mark_with_the_first_topic()
         program = Program(store, f"{seed} {stage}", stage, is_direct=kinds == "direct")
         show_records(store)
 
