@@ -214,6 +214,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "count scheduled records": _on("mails", lambda topic: topic.scheduled_count()),
     "look up a key": _on("events", lambda topic: topic.get(b"key")),
     "read a key": _on("events", lambda topic: list(topic.read(key=b"key"))),
+    "list keys": _on("events", lambda topic: list(topic.keys(prefix=b"appended"))),
     "read a missing key": _on("events", lambda topic: list(topic.read(key=b"missing"))),
     "tail of a key": _on("events", lambda topic: list(topic.tail(1, key=b"appended"))),
     "delete a key": _on("events", _append_and_delete_key),

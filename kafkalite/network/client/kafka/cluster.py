@@ -41,7 +41,7 @@ CONNECTING_SECONDS: Final = 0.5
 """How long a new client is assumed to be connecting."""
 FAILOVER_SETTINGS: Final = {"api_version_request_timeout_ms": 3000, "socket_connection_setup_timeout_ms": 5000}
 """For a replicated store. While the library connects to a silent host, it tries no other."""
-OUTAGE_SETTINGS: Final = {"metadata_recovery_strategy": "none", "reconnect_backoff_max_ms": 1000}
+OUTAGE_SETTINGS: Final[Mapping[str, Any]] = {"metadata_recovery_strategy": "none", "reconnect_backoff_max_ms": 1000}
 """For a client that waits for a cluster to come up.
 
 By default the library bootstraps again whenever all brokers are down. That resets its backoff, so it would connect 20

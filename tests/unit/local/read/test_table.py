@@ -177,6 +177,9 @@ def test_lookup_flushes_an_unflushed_record(store: Store) -> None:
     assert latest.value == b"new"
     append_later(topic, native.encode([b"newer"], keys=[b"a"], base_timestamp=0))
     assert [record.value for record in topic.items()] == [b"newer"]
+    append_later(topic, native.encode([b"first"], keys=[b"b"], base_timestamp=0))
+    assert list(topic.keys()) == [b"a", b"b"]
+    assert topic.end_offsets() == {0: 4}
 
 
 @pytest.mark.parametrize("max_message_bytes", [110, 10_000], ids=["apart", "joined"])

@@ -58,6 +58,7 @@ def scheduled(*fields: object) -> dict[str, bytes]:
 def use(store: kafkalite.Store) -> None:
     topic = store.topic("t", create=False)
     list(topic.read(key=b"k"))
+    list(topic.keys())
     list(topic.scheduled())
     topic.end_offsets()
     with store.share_group("g", topic) as group:
@@ -71,6 +72,8 @@ def use(store: kafkalite.Store) -> None:
         ("Topics.get", description([[16]])),
         ("Topics.get", description([])),
         ("Topics.get", description([[16, 1]], retention_ms=[])),
+        ("Topics.keys", {"result": msgpack.packb([[], b"the same page again", b"", [1]])}),
+        ("Topics.keys", {"result": msgpack.packb([[], None, b"", []])}),
         ("Topics.scheduled", scheduled(1)),
         ("Topics.scheduled", scheduled(0, 0, None, b"the same page again", [], bytes(16))),
         ("LookupRequest", {"partition_count": 2}),
