@@ -11,8 +11,9 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import control, native
 from kafkalite.storage.journal import frame
+from tests.kit.damage import flip
 from tests.unit.local.read.kit import Wire
-from tests.unit.storage.kit import LOG, frames_of, patch
+from tests.unit.storage.kit import LOG, frames_of, where
 
 
 @pytest.mark.parametrize("first_bytes", [1, reverse.FIRST_SCAN_BYTES])
@@ -38,7 +39,8 @@ def test_the_records_after_damage_come_before_its_error(store: Store, options: d
     topic = store.topic("t", key_index=True)
     for value in b"a", b"b", b"c", b"d":
         topic.append(value, key=b"k")
-    patch(store.path, frames_of(store.path, LOG)[1].position + frame.HEADER_SIZE + 30, b"damage")
+    damaged_byte = where(store.path, frames_of(store.path, LOG)[1].position + frame.HEADER_SIZE + 30)
+    flip(*damaged_byte)
 
     records = topic.read(**options, reverse=True)
 
@@ -46,3 +48,4 @@ def test_the_records_after_damage_come_before_its_error(store: Store, options: d
     with pytest.raises(CorruptRecordError, match="offsets 1 to 1"):
         next(records)
     assert [record.value for record in topic.read(**options, reverse=True, until=1)] == [b"a"]
+    flip(*damaged_byte)  # The fixture checks the store.
