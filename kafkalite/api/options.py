@@ -1,4 +1,4 @@
-"""The keyword arguments that all overloads of a method share, in the blocking and the asyncio API.
+"""The keyword arguments that all overloads of a method share, in both APIs, and the type of a DB-API connection.
 
 Only type checkers read these. The methods themselves name each argument, with its default and its documentation.
 """
