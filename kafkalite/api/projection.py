@@ -29,6 +29,7 @@ from kafkalite.errors import (
     KafkaliteError,
     KafkaTimeoutError,
     OffsetOutOfRangeError,
+    StorePermissionError,
     TransientError,
 )
 from kafkalite.formats.position_groups import PROJECTION_PREFIX
@@ -102,7 +103,8 @@ class Projection[K, V]:
 
         Args:
             timeout: Seconds to wait for a moment at which no Kafka client has an open transaction in the topic, or for
-                a locked database. `None` waits forever. It does not interrupt your function, or a statement.
+                a locked database. `None` waits forever. It interrupts neither your function, nor a statement, nor a
+                request to a server.
 
         Returns:
             The number of records that this call has applied.
@@ -312,7 +314,7 @@ class Projection[K, V]:
             with self._store.transaction() as transaction:
                 transaction.send_offsets(offsets, GroupMetadata(group_id))
         except KafkaliteError as error:
-            self._has_group = error.retriable or isinstance(error, TransientError | KafkaTimeoutError)
+            self._has_group = not isinstance(error, StorePermissionError)
             rarely.warning("projection %r cannot show its lag in the group %r: %s", self.name, group_id, error)
         else:
             self._group_ends = ends

@@ -91,7 +91,7 @@ class ProjectionPosition:
             raise _cannot_continue(
                 self.name,
                 f"it was built from a topic with the id {self.topic_id}, but {topic_name!r} has the id {topic_id}. "
-                "That is another topic, a copy, or one that was deleted and created again",
+                "That is another topic, a copy, or one that was repartitioned, or deleted and created again",
             )
 
     def ranges(self, bounds: Bounds, added_start: int) -> list[Range]:
@@ -113,7 +113,7 @@ class ProjectionPosition:
                 raise _cannot_continue(
                     self.name,
                     f"offsets {partition.end} to {log_start - 1} of partition {number} were removed before it read "
-                    "them, by retention, delete_records or a repartition",
+                    "them, by retention or delete_records",
                 )
 
             first_checked = partition.last[0][0] if partition.last else 0

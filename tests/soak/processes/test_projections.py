@@ -1,8 +1,11 @@
 """Projections that are killed at random apply each event once, and never show half of a transfer."""
 
+import importlib
 import itertools
+import os
 import random
 import sqlite3
+import sys
 import threading
 import time
 from collections import Counter
@@ -13,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import confluent_kafka
+import psycopg
 import pytest
 
 import kafkalite
@@ -39,7 +44,7 @@ def database_url(request: pytest.FixtureRequest, open_to_all: Path) -> Iterator[
 
 
 def connect(url: str, variant: int = 0) -> Any:
-    """Connect in one of the driver's modes. Children import only the driver that they use, to start sooner."""
+    """Connect in one of the driver's modes."""
     if url.endswith(".duckdb"):
         import duckdb
 
@@ -47,8 +52,6 @@ def connect(url: str, variant: int = 0) -> Any:
     if url.endswith(".sqlite"):
         modes: list[dict[str, Any]] = [{}, {"isolation_level": None}, {"autocommit": True}, {"autocommit": False}]
         return sqlite3.connect(url, timeout=60, **modes[variant % len(modes)])
-
-    import psycopg
 
     connection = psycopg.connect(url, autocommit=variant % 3 == 0)
     if variant % 3 == 2:
@@ -79,17 +82,35 @@ def project(location: str, url: str, variant: int) -> None:
     def announce_and_apply(record: Record[str, int], cursor: Any) -> None:
         apply(record, cursor)
         if next(calls) == 0:
-            print("applying", flush=True)
+            report(f"applying {os.getpid()}")
 
     def report_totals(cursor: Any) -> None:
         while True:
-            print("total", total(cursor), flush=True)
+            report(f"total {total(cursor)}")
             time.sleep(0.005)
 
     if url.endswith(".duckdb"):
         threading.Thread(target=report_totals, args=(connection.cursor(),), daemon=True).start()
     with kafkalite.connect(location) as store:
         store.projection("balances", events_of(store), connection, announce_and_apply).run()
+
+
+def launch(location: str, url: str) -> None:
+    """Fork a projection for each line of input, which is much cheaper than a new interpreter."""
+    assert sys.platform != "win32"
+    importlib.import_module("kafkalite.network.client.backend")
+    for variant in sys.stdin:
+        pid = os.fork()
+        if pid == 0:
+            project(location, url, int(variant))
+        _, status = os.waitpid(pid, 0)
+        assert os.waitstatus_to_exitcode(status) == -procs.KILL
+        report("killed")
+
+
+def report(line: str) -> None:
+    """Print a line in one write, so that neither a kill nor another thread splits it."""
+    os.write(sys.stdout.fileno(), f"{line}\n".encode())
 
 
 def transfers(chance: random.Random, stop: threading.Event) -> Iterator[list[tuple[int, int]]]:
@@ -110,7 +131,6 @@ def write_directly(store: Store, chance: random.Random, stop: threading.Event) -
 
 def write_as_kafka_client(address: str, name: str, chance: random.Random, stop: threading.Event) -> None:
     """Store the halves of each transfer one after the other, and abort some transfers after the first."""
-    import confluent_kafka
 
     producer = confluent_kafka.Producer({"bootstrap.servers": address, "transactional.id": name, "linger.ms": 0})
     producer.init_transactions()
@@ -133,24 +153,26 @@ def observe(url: str, totals: Counter[int], stop: threading.Event) -> None:
 
 
 def kill_projections(location: str, url: str, kills: int, chance: random.Random) -> Counter[int]:
-    """Kill children soon after they have begun to apply events. Return the totals that they have observed."""
+    """Kill processes soon after they have begun to apply events. Return the totals that they have observed."""
     process_count = 1 if url.endswith(".duckdb") else 2
-    totals = Counter[int]()
     with ExitStack() as stack:
-        children = []
-        for number in range(kills + process_count - 1):
-            children.append(stack.enter_context(procs.function(f"{__name__}:project", location, url, number)))
-            if len(children) < process_count:
-                continue
+        launchers = [
+            stack.enter_context(procs.function(f"{__name__}:launch", location, url)) for _ in range(process_count)
+        ]
+        for launcher in launchers:
+            launcher.say("0")
 
-            victim = children.pop(chance.randrange(process_count))
-            victim.wait_for("applying", timeout=180)
+        for variant in range(kills):
+            launcher = chance.choice(launchers)
+            _, pid = launcher.wait_for("applying", timeout=180).split()
             time.sleep(chance.choice([0, chance.uniform(0, 0.01), chance.uniform(0, 0.3)]))
-            assert victim.is_running(), victim.complaints
-            victim.kill()
-            victim.close()
-            totals.update(int(line.split()[1]) for line in victim.lines if line.startswith("total "))
-    return totals
+            os.kill(int(pid), procs.KILL)
+            launcher.wait_for("killed")
+            launcher.say(str(variant))
+
+        assert all(launcher.is_running() for launcher in launchers)
+    lines = [line for launcher in launchers for line in launcher.lines]
+    return Counter(int(line.split()[1]) for line in lines if line.startswith("total "))
 
 
 @pytest.mark.timeout(1800)
@@ -159,6 +181,7 @@ def test_killed_projections_show_only_whole_transfers(
     tmp_path: Path, database_url: str, is_remote: bool, seed: int
 ) -> None:
     """One writer uses kafkalite's transactions, and two use those of a Kafka client."""
+    procs.need_signals()
     chance = random.Random(seed)
     kills = budget.size(8, release=100)
     with closing(connect(database_url)) as connection:
