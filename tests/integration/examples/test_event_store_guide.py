@@ -1,10 +1,10 @@
 """The event store guide's process manager, snapshots and erasure, taken from the page, under kills and races."""
 
 import ast
+import contextvars
 import random
 import subprocess
 import sys
-import uuid
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import chdir, closing, contextmanager
@@ -20,7 +20,7 @@ from tests.project.docs_kit import DOCS, blocks
 
 DAY_S = 86_400
 DEMONSTRATION = ("print(", "with ", "gift = ", "page = ")
-INTERRUPTED_FUNCTIONS = {"issue", "redeem", "apply", "erase", "load", "save_snapshot", "transfer"}
+INTERRUPTED_FUNCTIONS = {"issue", "redeem", "apply", "erase"}
 NO_CHANGE = ("", "")
 
 
@@ -111,7 +111,7 @@ def test_a_voucher_is_paid_once_wherever_its_step_is_interrupted(tmp_path: Path,
     ("interruption", "old", "new", "message"),
     [
         ("rival", "context.transaction.get(vouchers, ", "(lambda key: vouchers._get(key, None))(", "not paid once"),
-        ("rival", "key=buyer, expected_key_offset=offset", "key=buyer", "overdrawn"),
+        ("rival", "load(buyer)", "__import__('contextvars').Context().run(load, buyer)", "overdrawn"),
         ("kill", "context.transaction.send(events, ", "events.append(", "not paid once"),
     ],
 )
@@ -179,36 +179,36 @@ def test_vouchers_are_paid_once_by_a_pool_whose_workers_are_killed(tmp_path: Pat
 # Snapshots and projections
 
 
+def append_after_next_load(bank: ModuleType, event: object) -> None:
+    """Let a rival append an event between a command's read and its write."""
+    load = bank.load
+
+    def load_and_append(account: str) -> object:
+        bank.load = load
+        state = load(account)
+        contextvars.Context().run(bank.events.append, event, key=account)  # outside the command's transaction
+        return state
+
+    bank.load = load_and_append
+
+
 def test_a_snapshot_never_hides_an_event(tmp_path: Path) -> None:
-    def deposit_and_save(directory: Path) -> None:
-        with ledger(directory) as bank:
-            bank.events.append(bank.Deposited(10), key="a")
-            bank.save_snapshot("a")
+    with ledger(tmp_path) as bank:
+        bank.events.append(bank.Deposited(10), key="a")
+        append_after_next_load(bank, bank.Deposited(5))
 
-    def verify(directory: Path) -> None:
-        with ledger(directory) as bank:
-            records = list(bank.events.read())
-            deposits = [record for record in records if isinstance(record.value, bank.Deposited)]
-            assert bank.load("a") == (10 * len(deposits), records[-1].offset)
+        bank.save_snapshot("a")
 
-    sweep(tmp_path, "rival", deposit_and_save, deposit_and_save, verify)
+        assert bank.load("a").balance == 15
 
 
 def test_a_transfer_conflicts_with_a_withdrawal_after_its_backward_read(tmp_path: Path) -> None:
-    def prepare(directory: Path) -> None:
-        with ledger(directory) as bank:
-            bank.events.append(bank.Deposited(100), key="a")
-            bank.save_snapshot("a")
+    with ledger(tmp_path) as bank:
+        bank.events.append(bank.Deposited(100), key="a")
+        bank.save_snapshot("a")
+        append_after_next_load(bank, bank.Withdrawn(60))
 
-    def work(directory: Path) -> None:
-        with ledger(directory) as bank:
-            bank.transfer(uuid.uuid4().hex, "a", "b", 60)
-
-    def verify(directory: Path) -> None:
-        with ledger(directory) as bank:
-            assert bank.load("a").balance == 40
-
-    sweep(tmp_path, "rival", prepare, work, verify)
+        assert bank.transfer("request", "a", "b", 60) == "refused"
 
 
 def test_a_deleted_projection_is_rebuilt_after_an_erasure(tmp_path: Path) -> None:
@@ -261,7 +261,7 @@ def erase(bank: ModuleType) -> None:
 
 def check_erased(bank: ModuleType, directory: Path) -> None:
     assert bank.database.execute("SELECT * FROM balances").fetchall() == [("b", STRANGERS)], "not erased"
-    assert [bank.load(account)[0] for account in ("a1", "a2", "b")] == [0, 0, STRANGERS]
+    assert [bank.load(account)[0] for account in ("a1", "a2", "b")] == [0, 0, STRANGERS], "not erased"
     assert [record.key for record in bank.accounts.read()] == ["c8"], "not erased"
     assert files_with(directory, *SECRETS) == set(), "not erased"
     assert files_with(directory, STRANGERS) >= {"bank.klite", "balances.db"}
