@@ -13,15 +13,16 @@ import inspect
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kafkalite.api import enclosing
 from kafkalite.api.batches import decode_records
-from kafkalite.api.handle import DEFAULT_TIMEOUT
+from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.options import Connection
 from kafkalite.api.projection_position import Bounds, PartitionPosition, ProjectionPosition
 from kafkalite.api.read_model import MAX_NAME_BYTES, ReadModel, TryAgainError
 from kafkalite.api.topic import Topic
+from kafkalite.api.transaction import Transaction
 from kafkalite.backend.protocols import Fetched
 from kafkalite.errors import (
     ConcurrentUseError,
@@ -37,9 +38,6 @@ from kafkalite.model import GroupMetadata, Record, TopicPartition
 from kafkalite.runtime.log import rarely
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
-
-if TYPE_CHECKING:
-    from kafkalite.api.store import Store
 
 MIN_SLEEP_SECONDS: Final = 0.001
 MAX_RETRY_SLEEP_SECONDS: Final = 0.02
@@ -65,7 +63,8 @@ class Projection[K, V]:
 
     def __init__(
         self,
-        store: "Store",
+        store: Owner,
+        new_transaction: Callable[[], Transaction],
         name: str,
         topic: Topic[K, V],
         connection: Connection,
@@ -75,8 +74,9 @@ class Projection[K, V]:
         _check_function(apply)
         self.name = name
         self._store = store
+        self._new_transaction = new_transaction
         self._topic = topic
-        self._topics = store._backend.topics
+        self._topics = store._handle.backend.topics
         self._database = ReadModel(connection, name)
         self._apply = apply
 
@@ -165,7 +165,7 @@ class Projection[K, V]:
 
     def _check_call(self) -> None:
         self._store._handle.check_open()
-        enclosing.refuse_read(self._store._backend, f"projection {self.name!r}")
+        enclosing.refuse_read(self._store._handle.backend, f"projection {self.name!r}")
 
     def _follow(self) -> None:
         is_verified = False
@@ -285,7 +285,7 @@ class Projection[K, V]:
         source = self._topic._topic_source
         ranges = position.ranges(bounds, source.topic.added_start_offset)
         with _retrying_outages():
-            reader = self._store._backend.reader([source._replace(ranges=ranges)], follow=False, wait=None)
+            reader = self._store._handle.backend.reader([source._replace(ranges=ranges)], follow=False, wait=None)
 
         while True:
             self._store._handle.check_open()
@@ -311,7 +311,7 @@ class Projection[K, V]:
         group_id = PROJECTION_PREFIX + self.name
         offsets = {TopicPartition(self._topic.name, number): end for number, end in enumerate(ends)}
         try:
-            with self._store.transaction() as transaction:
+            with self._new_transaction() as transaction:
                 transaction.send_offsets(offsets, GroupMetadata(group_id))
         except KafkaliteError as error:
             self._has_group = not isinstance(error, StorePermissionError)

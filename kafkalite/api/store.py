@@ -393,7 +393,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         from kafkalite.api.projection import Projection
 
         self._handle.check_open()
-        return Projection(self, name, self._own_topic(topic), connection, apply)
+        return Projection(self, self.transaction, name, self._own_topic(topic), connection, apply)
 
     # Producers
 

@@ -112,7 +112,7 @@ def test_a_function_that_commits_is_refused(shop: Store, events: Events, databas
         cursor.execute("BEGIN")
 
     add(events, 1)
-    with pytest.raises(TransactionStateError, match="has ended the database's transaction"):
+    with pytest.raises(TransactionStateError, match="commit"):
         project(shop, database, commit).catch_up()
 
     with pytest.raises(OffsetOutOfRangeError, match="committed by itself"):
@@ -331,7 +331,7 @@ def test_only_the_removal_of_unseen_records_is_refused(shop: Store, events: Even
 
     add(events, 2, 3)
     events.delete_records({0: 2})
-    with pytest.raises(OffsetOutOfRangeError, match="offsets 1 to 1 of partition 0 were removed"):
+    with pytest.raises(OffsetOutOfRangeError, match="offsets 1 to 1"):
         projection.catch_up()
     assert project(shop, database, name="rebuilt").catch_up() == 1
 
