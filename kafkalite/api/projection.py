@@ -257,7 +257,9 @@ class Projection[K, V]:
             starts = dict(enumerate(position.ends))
             for fetched in self._new_records(position, bounds):
                 for record in decode_records(fetched):
-                    apply(record, cursor)
+                    result = apply(record, cursor)
+                    if result is not None and result is not cursor:
+                        _check_result(result)
                 count += len(fetched.columns.offsets)
             position.finish(bounds)
 
@@ -354,3 +356,12 @@ def _check_function(apply: object) -> None:
     lazy_kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
     if not callable(apply) or any(is_kind(apply) or is_kind(type(apply).__call__) for is_kind in lazy_kinds):
         raise ConfigError(f"apply={apply!r} is not valid: pass a plain function of a record and a cursor")
+
+
+def _check_result(result: object) -> None:
+    """Refuse work that the function has only returned, as a lambda around an `async def` does."""
+    if inspect.iscoroutine(result):
+        result.close()  # Otherwise Python would add a warning to the error.
+    elif not (inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)):
+        return
+    raise ConfigError(f"apply= has returned {result!r}, which nothing would run: pass a function that does its work")

@@ -1,6 +1,6 @@
 """Reads from the newest record to the oldest.
 
-Backends read forward. So a reverse read takes a *window*, the last records of what remains, reads that forward, and
+Backends read forward. So a reverse read takes a window, the last records of what remains, reads that forward, and
 returns it reversed. The first window is small, because most such reads want one page. Later ones grow.
 
     offset    0  1  2  3  .  .  .  .  8  9  10  11

@@ -1,7 +1,7 @@
 """Formats the results as a table, for a terminal or in Markdown, and as JSON.
 
-Three tables are written into `docs/benchmarks.md`: those of `overview`, `large` and `server`. In them, every number is
-a cost, and every ratio is kafkalite's cost divided by the peer's.
+Four tables are written into `docs/benchmarks.md`: those of `overview`, `ledger`, `large` and `server`. In them, every
+number is a cost, and every ratio is kafkalite's cost divided by the peer's.
 """
 
 import argparse

@@ -17,6 +17,7 @@ from tests.benchmarks import (
     events,
     growth,
     large,
+    ledger,
     overview,
     overview_systems,
     pipelines,
@@ -242,7 +243,16 @@ def test_three_hosts_are_shown_beside_each_other_system() -> None:
 def test_the_page_has_a_place_for_each_of_its_three_tables() -> None:
     marks = re.findall(r"(?m)^<!-- (?!no-run).*", PAGE.read_text("utf-8"))
 
-    assert marks == [overview.MARK, report.END, large.MARK, report.END, server.MARK, report.END]
+    assert marks == [
+        overview.MARK,
+        report.END,
+        ledger.MARK,
+        report.END,
+        large.MARK,
+        report.END,
+        server.MARK,
+        report.END,
+    ]
 
 
 def test_the_page_lists_every_command() -> None:

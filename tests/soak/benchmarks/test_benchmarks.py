@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import everyday, jobs, large, lone, overview, pipelines, queues, replicas, report, summary
+from tests.benchmarks import everyday, jobs, large, ledger, lone, overview, pipelines, queues, replicas, report, summary
 
 pytestmark = pytest.mark.release
 
@@ -103,6 +103,15 @@ def test_a_lost_or_repeated_job_fails_the_benchmark(numbers: tuple[int, ...], pr
 def row_names(page: Path, mark: str) -> list[str]:
     section = page.read_text("utf-8").partition(mark)[2].partition(report.END)[0]
     return [line.split("|")[1].strip() for line in section.splitlines() if line.startswith("|")]
+
+
+def test_the_ledger_agrees_with_sqlite(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"{ledger.MARK}\n{report.END}\n", "utf-8")
+
+    assert ledger.main(["--events", "100000", "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+
+    assert set(row_names(page, ledger.MARK)) <= set(row_names(summary.PAGE, ledger.MARK))
 
 
 def test_the_large_store_is_compared_with_sqlite(tmp_path: Path) -> None:

@@ -173,6 +173,18 @@ def test_bad_arguments_are_refused(shop: Store, database: Any) -> None:
             project(shop, connection)
 
 
+def test_returned_work_does_not_count_as_applied(shop: Store, events: Events, database: Any) -> None:
+    async def insert_later(record: Record[str, int], cursor: Any) -> None:
+        insert(record, cursor)
+
+    add(events, 1)
+
+    with pytest.raises(ConfigError, match="coroutine"):
+        project(shop, database, lambda *arguments: insert_later(*arguments)).catch_up()  # noqa: PLW0108
+
+    assert project(shop, database).catch_up() == 1
+
+
 def test_an_invalid_record_is_not_skipped(shop: Store, events: Events, database: Any) -> None:
     add(events, 1)
     shop.topic("events", value=bytes, validate=False).append(b"text")

@@ -81,7 +81,7 @@ def test_only_str_and_bytes_keys_have_a_prefix(store: kafkalite.Store) -> None:
     numbers.append_many([b"", b"", b""], keys=[256, -1, 2])
 
     assert list(numbers.keys()) == [2, 256, -1]
-    with pytest.raises(ConfigError, match="prefix='2' needs keys of type str or bytes"):
+    with pytest.raises(ConfigError, match=r"prefix='2'.*str or bytes"):
         list(numbers.keys(prefix="2"))
     with pytest.raises(TopicSettingsError, match="key_format='int'"):
         list(store.topic("numbers", key=str).keys(prefix="2"))

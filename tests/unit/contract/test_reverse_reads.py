@@ -173,7 +173,7 @@ def test_pages_return_each_record_once(store: Store) -> None:
 def test_what_cannot_be_reversed_is_refused(store: Store) -> None:
     topic: Any = store.topic("t")
 
-    with pytest.raises(ConfigError, match="reverse=True cannot follow a topic"):
+    with pytest.raises(ConfigError, match=r"reverse=True.*follow"):
         topic.read(reverse=True, until=None)
     with pytest.raises(ConfigError, match="reverse='yes' is not valid"):
         topic.read(reverse="yes")

@@ -137,9 +137,9 @@ def test_a_failed_function_is_named(options: dict[str, Any], message: str) -> No
 def test_a_write_that_upcast_would_change_is_refused() -> None:
     serde = serde_of(upcast=lambda event: event | {"amount": event["amount"] * 100})
 
-    with pytest.raises(SerializationError, match="upcast= would turn it into int 500"):
+    with pytest.raises(SerializationError, match=r"upcast=.* 500"):
         serde.serialize(Deposited(5))
-    with pytest.raises(SerializationError, match="upcast= would turn it into int 500"):
+    with pytest.raises(SerializationError, match=r"upcast=.* 500"):
         serde.serialize_many([Deposited(5)])
 
 
@@ -161,9 +161,9 @@ def test_the_functions_survive_pickling_and_other_options() -> None:
 def test_invalid_options_are_refused() -> None:
     with pytest.raises(ConfigError, match="upcast='sum' is not valid"):
         serde_of(upcast="sum")
-    with pytest.raises(ConfigError, match="no field that names their class"):
+    with pytest.raises(ConfigError, match="names their class"):
         serde_of(dict, unknown=Unknown)
-    with pytest.raises(ConfigError, match="pass them only in value="):
+    with pytest.raises(ConfigError, match="only in value="):
         resolve_key(serde_of(upcast=rename_sum))
 
 

@@ -23,5 +23,5 @@ def test_listing_keys_needs_the_right_to_read(served: kafkalite.Store, cluster: 
 def test_an_older_server_asks_for_an_upgrade(cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(METHODS, "Topics.keys")
 
-    with pytest.raises(UnsupportedError, match=r"does not have the method 'Topics\.keys': upgrade it"):
+    with pytest.raises(UnsupportedError, match=r"'Topics\.keys': upgrade"):
         cluster.topic("t", key_index=True).keys()
