@@ -338,6 +338,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("sql.plan", "api.topic"): "a streaming query is a follower, which does not fail for unstored sends",
     ("sql.stored", "api.enclosing"): "a query's lookups do not go through a task's transaction",
     ("tasks.topics", "api.topic"): "hides the records of tasks from interceptors, and its reads from transactions",
+    ("formats.protobuf.compiler", "system.disk"): "protoc's files are in memory",
     ("contrib.dlt_exports", "system.disk"): "file locks on every platform",
     ("tasks.call", "system.descriptors"): "its event loop has descriptors",
     ("tasks", "system.loop.threads"): "a wait that can be abandoned, and the threads of `astore`",

@@ -18,6 +18,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 from google.protobuf.message import DecodeError
 
 from kafkalite.runtime.interpreter import helper_command
+from kafkalite.system import disk
 
 FILE_NAME: Final = "<schema>"
 """The name of the schema's own file, which differs from those of its imports."""
@@ -65,19 +66,19 @@ def _temporary_files(*names: str) -> Iterator[tuple[list[Path], list[int]]]:
 
     On Linux the files are in memory, because a container may have no writable temporary directory.
     """
-    create_in_memory = getattr(os, "memfd_create", None)
-    if create_in_memory is None or not _OPEN_FILES.is_dir():
-        with tempfile.TemporaryDirectory(prefix="kafkalite-protoc-") as directory:
-            yield [Path(directory, name) for name in names], []
-        return
-
     with ExitStack() as stack:
         fds = []
-        for name in names:
-            fd = create_in_memory(name)
-            stack.callback(os.close, fd)
-            fds.append(fd)
-        yield [_OPEN_FILES / str(fd) for fd in fds], fds
+        for _ in names:
+            fd = disk.memory_file()
+            if fd is not None:
+                stack.callback(os.close, fd)
+                fds.append(fd)
+
+        if len(fds) == len(names) and _OPEN_FILES.is_dir():
+            yield [_OPEN_FILES / str(fd) for fd in fds], fds
+        else:
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-protoc-"))
+            yield [Path(directory, name) for name in names], []
 
 
 def _run(arguments: list[str], source: Path, fds: list[int]) -> None:
