@@ -17,6 +17,7 @@ Modules:
     progress_bar    shows the progress of a long call
     record_format   the format strings of `consume` and `produce`
     decoding        converts between keys or values and their text
+    input_files     opens, unpacks and decodes a file
     table_files     reads CSV and Parquet files
 
     counts          counts the records of topics

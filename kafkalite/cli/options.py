@@ -139,6 +139,25 @@ def json_option[F: Callable[..., Any]](command: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")(command)
 
 
+def encoding_option[F: Callable[..., Any]](command: F) -> F:
+    """Add `encoding: str | None` from `--encoding`, for `input_files.open_input`."""
+    return click.option(
+        "--encoding",
+        callback=_check_encoding,
+        metavar="NAME",
+        help="The input's encoding, such as cp1252 or utf-16, if it is not UTF-8.",
+    )(command)
+
+
+def _check_encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | None:
+    if name is not None:
+        try:
+            "a".encode(name)  # Unlike `codecs.lookup`, this refuses codecs such as base64.
+        except LookupError, ValueError:
+            raise click.BadParameter(f"{name!r} is not a text encoding: use a name such as cp1252 or utf-16") from None
+    return name
+
+
 partitions_option = functools.partial(
     click.option, "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, metavar="N"
 )

@@ -21,7 +21,16 @@ import kafkalite
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.options import complete_topic, connect, get_topic, open_store, settings_option, store_or_url_argument
+from kafkalite.cli.input_files import STANDARD_INPUT, format_suffix
+from kafkalite.cli.options import (
+    complete_topic,
+    connect,
+    encoding_option,
+    get_topic,
+    open_store,
+    settings_option,
+    store_or_url_argument,
+)
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import ExactBytes, FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.errors import ClosedError
@@ -31,7 +40,6 @@ from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
 CHUNK_BYTES: Final = 1 << 18
-STANDARD_INPUT: Final = "-"
 TABLES: Final = ("csv", "tsv", "parquet")
 
 Read = Callable[[bytes], Line]
@@ -63,6 +71,7 @@ Read = Callable[[bytes], Line]
 @click.option("--table", type=click.Choice(TABLES), help="Read a table of this format, whatever the file's name.")
 @click.option("--key-column", metavar="NAME", help="The table's column with the keys.")
 @click.option("--timestamp-column", metavar="NAME", help="The table's column with the timestamps.")
+@encoding_option
 @click.option("-k", "--key", metavar="TEXT", help="The key for lines that have none.")
 @click.option(
     "-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for each record. May be repeated."
@@ -85,6 +94,7 @@ def produce(
     table: str | None,
     key_column: str | None,
     timestamp_column: str | None,
+    encoding: str | None,
     key: str | None,
     headers: Sequence[str],
     partition: int | None,
@@ -170,11 +180,11 @@ def _target_topic(opened: kafkalite.Store, name: str, *, create: bool) -> kafkal
 
 def _table_format(name: str, requested: str | None, *, has_lines: bool) -> str | None:
     """Return the table format of an input, from --table or else from its name. Return None for an input of lines."""
+    suffix = format_suffix(name)
     if requested:
         return requested
     if has_lines:
         return None
-    suffix = Path(name.lower().removesuffix(".gz").removesuffix(".zst")).suffix[1:]
     return suffix if suffix in TABLES else None
 
 
