@@ -13,11 +13,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
+from pyarrow import compute
 
+from kafkalite.api.writing.dropped_fields import dropped_fields
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError, StorePermissionError
 from kafkalite.formats.serde import BatchSerde, recorded, resolve_key
-from kafkalite.formats.serde.plain import BytesSerde
+from kafkalite.formats.serde.plain import BytesSerde, IntSerde
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import JSON, TypedSerde
 from kafkalite.formats.tables import declared
@@ -30,10 +32,16 @@ COMMIT_BYTES: Final = 8 * 1024 * 1024
 """The approximate limit on the rows of one commit, measured in Arrow's format."""
 MAX_GROWTH: Final = 16
 """How many times as large as in Arrow's format rows are expected to be as records, which repeat the column names."""
+MIN_INTEGER_TIMESTAMP_MS: Final = 365 * 24 * 60 * 60 * 1000
+"""The start of 1971. A smaller integer is almost certainly Unix seconds, or a date such as 20240304."""
 
 UNKNOWN_TYPE: Final = UNKNOWN.name
 """The stored type of a column whose type SQL must infer from the values."""
 
+_CONVERT_TO_TIMES: Final = (
+    "convert it to times in its own unit. For Unix seconds, use pandas.to_datetime(column, unit='s'), "
+    "polars.from_epoch(column, 's') or Arrow's column.cast(pyarrow.timestamp('s'))"
+)
 _UTC_TIMESTAMP: Final = pa.timestamp("us", tz="UTC")
 _SQL_TYPES: Final = {
     **{kind.arrow: name for name, kind in declared.SCALARS.items() if not kind.needs_cast},
@@ -44,6 +52,8 @@ _SQL_TYPES: Final = {
     pa.uuid(): "UUID",
 }
 """The name of the SQL type, by Arrow type."""
+_EXACT_INTEGERS_END: Final = {pa.float16(): 2**11, pa.float32(): 2**24, pa.float64(): 2**53}
+"""The number from which several integers round to the same float, by Arrow type."""
 
 
 class Rows(NamedTuple):
@@ -95,6 +105,9 @@ class TableRows:
         keys = None
         if self._key_column is not None:
             keys = _without_nan(columns[self._key_column])
+            key_type = self._types[self._key_column]
+            if pa.types.is_floating(key_type) and _distinguishes_integers(self._key_serde):
+                keys = _whole_floats_as_integers(self._key_column, keys, key_type)
             if isinstance(self._key_serde, BytesSerde):
                 keys = self._raw_keys(keys)
 
@@ -151,10 +164,18 @@ class TableRows:
             return documents
 
         # Reading the JSON back validates the rows, and converts them to the handle's type.
+        assert isinstance(serde, TypedSerde)
         try:
-            return serde.deserialize_many(documents)
+            values = serde.deserialize_many(documents)
         except DeserializationError as error:
             raise SerializationError(f"a row does not have the topic's type: {error}") from error
+
+        if names := dropped_fields(serde, documents, values):
+            raise SerializationError(
+                f"{serde.name} has no field for {', '.join(map(repr, names))}, so that data would be lost: add the "
+                "fields to the class, remove them from the table, or open the topic with value=dict"
+            )
+        return values
 
     def store_types(self, store: Any, topic: Any) -> None:
         """Add the types that the topic's declaration lacks, unless it is fixed. Only warn if that is not permitted."""
@@ -184,6 +205,33 @@ def _without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:
     return serde
 
 
+def _distinguishes_integers(key_serde: BatchSerde[Any]) -> bool:
+    """Return whether a key serde is known to treat 7 and 7.0 differently, and does not ask for floats."""
+    if isinstance(key_serde, TypedSerde):
+        return key_serde.tp is not float
+    return isinstance(key_serde, BytesSerde | IntSerde)
+
+
+def _whole_floats_as_integers(name: str, keys: list[Any], arrow_type: pa.DataType) -> list[Any]:
+    """Return the keys with 7 in place of 7.0. Raises `SerializationError` for a key that may have been rounded.
+
+    pandas turns integers into floats if one is missing, so the same id can have either type in the chunks of a file.
+    """
+    end = _EXACT_INTEGERS_END[arrow_type]
+    exact_keys = []
+    for key in keys:
+        if key is None or not key.is_integer():
+            exact_keys.append(key)
+        elif abs(key) < end:
+            exact_keys.append(int(key))
+        else:
+            raise SerializationError(
+                f"key={name!r} has the float {key!r}, which is too large to be an exact id: read the column as "
+                f"integers or text, as with pandas.read_csv(…, dtype={{{name!r}: 'Int64'}})"
+            )
+    return exact_keys
+
+
 def _as_rows(columns: dict[str, list[Any]]) -> list[dict[str, Any]]:
     """Transpose columns into one dict for each row."""
     rows = zip(*columns.values(), strict=True)
@@ -211,12 +259,61 @@ def _open_table(table: Any) -> pa.RecordBatchReader:
         pandas_frame_type = getattr(sys.modules.get("pandas"), "DataFrame", None)
         if pandas_frame_type is not None and isinstance(table, pandas_frame_type):
             table = _from_pandas(table)
-        return pa.RecordBatchReader.from_stream(table)
+        reader = pa.RecordBatchReader.from_stream(table)
+    except ConfigError:
+        raise
     except (TypeError, ValueError, OverflowError, pa.ArrowException) as error:
         raise SerializationError(
             f"cannot read the {type(table).__name__} as a table: {error}. Pass a pandas or Polars DataFrame, or an "
             "object with __arrow_c_stream__, with one type in each column."
         ) from error
+    return with_pandas_index(reader, getattr(table, "num_rows", None))
+
+
+def with_pandas_index(reader: pa.RecordBatchReader, row_count: int | None) -> pa.RecordBatchReader:
+    """Give a stream that pandas has written, as to Parquet, the columns that `append_table` stores for the frame.
+
+    pandas saves an index of consecutive integers only as a range in the schema's metadata, and any other as a column.
+    `row_count` is the length of the stream, if it is known. Raises `SerializationError` unless the range has it too.
+    """
+    metadata = reader.schema.pandas_metadata or {}
+    indexes = metadata.get("index_columns", [])
+    if not indexes:
+        return reader
+
+    # An unnamed index of integers only numbers the rows.
+    unnamed = [column.get("field_name") for column in metadata.get("columns", []) if column["name"] is None]
+    row_numbers = [
+        field.name
+        for field in reader.schema
+        if field.name in indexes and field.name in unnamed and pa.types.is_signed_integer(field.type)
+    ]
+    fields = [field for field in reader.schema if field.name not in row_numbers]
+    batches = (batch.drop_columns(row_numbers) for batch in reader)
+
+    index = indexes[0]  # A range is never one of several levels.
+    is_named_range = isinstance(index, dict) and index["name"] is not None
+    if not is_named_range or str(index["name"]) in reader.schema.names:
+        return pa.RecordBatchReader.from_batches(pa.schema(fields), batches)
+
+    name = str(index["name"])
+    numbers = range(index["start"], index["stop"], index["step"])
+    if len(numbers) != row_count:
+        raise SerializationError(
+            f"the pandas index {name!r} is saved only as {numbers}, which cannot be matched with these rows: pass the "
+            "whole table, or save the frame with index=True. To omit the index, call replace_schema_metadata() on the "
+            "Arrow table"
+        )
+    schema = pa.schema([pa.field(name, pa.int64()), *fields])
+    return pa.RecordBatchReader.from_batches(schema, _with_first_column(batches, name, numbers))
+
+
+def _with_first_column(batches: Iterable[pa.RecordBatch], name: str, numbers: range) -> Iterator[pa.RecordBatch]:
+    start = 0
+    for batch in batches:
+        end = start + len(batch)
+        yield batch.add_column(0, name, pa.array(numbers[start:end], pa.int64()))
+        start = end
 
 
 def _from_pandas(frame: Any) -> pa.Table:
@@ -224,6 +321,11 @@ def _from_pandas(frame: Any) -> pa.Table:
     levels = []
     for level, name in enumerate(frame.index.names):
         if name in frame.columns:
+            if not frame.index.get_level_values(level).equals(frame.set_index(name).index):
+                raise ConfigError(
+                    f"the index and a column are both named {name!r}, but differ: rename the index with rename_axis(), "
+                    "or omit it with reset_index(drop=True)"
+                )
             continue
         is_row_number = name is None and frame.index.get_level_values(level).dtype.kind == "i"
         if not is_row_number:
@@ -293,6 +395,24 @@ def _without_nan(values: Iterable[Any]) -> list[Any]:
     return clean_values
 
 
+def check_milliseconds(name: str, array: pa.Array | pa.ChunkedArray, advice: str) -> None:
+    """Raise `ConfigError` with `advice` unless a column's integers are plausible as milliseconds since the Unix epoch.
+
+    Records that are dated 1970 by mistake would be deleted as soon as the topic's retention is applied.
+    """
+    extremes = compute.min_max(array).as_py()
+    if extremes["min"] is None:
+        return
+
+    if extremes["min"] < MIN_INTEGER_TIMESTAMP_MS:
+        number, period = extremes["min"], "in 1970 or earlier"
+    elif extremes["max"] > LATEST_MS:
+        number, period = extremes["max"], "after the year 9999"
+    else:
+        return
+    raise ConfigError(f"the timestamp column {name!r} has {number}, which as milliseconds is {period}: {advice}")
+
+
 def _timestamps_ms(name: str, array: pa.Array) -> list[int]:
     """Convert a column to milliseconds since the Unix epoch. Raises `ConfigError`.
 
@@ -301,11 +421,12 @@ def _timestamps_ms(name: str, array: pa.Array) -> list[int]:
     if array.null_count:
         raise ConfigError(f"timestamp={name!r} has nulls, but every record needs a time: fill or drop those rows")
 
+    if pa.types.is_dictionary(array.type):
+        array = array.dictionary_decode()
+
     if pa.types.is_integer(array.type):
+        check_milliseconds(name, array, _CONVERT_TO_TIMES)
         timestamps_ms: list[int] = array.to_pylist()
-        latest_ms = max(timestamps_ms)
-        if latest_ms > LATEST_MS:
-            raise ConfigError(f"timestamp={name!r} has {latest_ms}, which is after the year 9999: pass milliseconds")
         return timestamps_ms
 
     # Arrow casts text with a zone only to a type with a zone, and text without one only to a type without. Try both.
@@ -317,5 +438,5 @@ def _timestamps_ms(name: str, array: pa.Array) -> list[int]:
 
     raise ConfigError(
         f"timestamp={name!r} is a column of {array.type}, such as {array[0].as_py()!r}: pass one of times, dates, "
-        "ISO 8601 text, or milliseconds since 1970 as integers"
+        f"ISO 8601 text, or milliseconds since 1970 as integers. If it has other numbers, {_CONVERT_TO_TIMES}"
     )

@@ -5,10 +5,13 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import partial
+from io import BytesIO, StringIO
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
 import kafkalite
 from kafkalite.api.writing import tables
@@ -126,9 +129,13 @@ def test_a_timestamp_column_has_times_numbers_or_text(store: kafkalite.Store, co
         (pa.table([[1], [2]], names=["a", "a"]), {}, ConfigError, "2 columns named 'a'"),
         (pa.table({"a": [1.0, 2.0, math.inf]}), {}, SerializationError, "infinity"),
         (pa.table({"a": pa.array([0, 0, 1], pa.timestamp("ns"))}), {}, SerializationError, "'a'.*microseconds"),
-        (pa.table({"a": [1, 2, None]}), {"timestamp": "a"}, ConfigError, "has nulls"),
-        (pa.table({"a": [1, 2, -1]}), {"timestamp": "a"}, ConfigError, "since 1970"),
-        (pa.table({"a": [1, 2, 10**18]}), {"timestamp": "a"}, ConfigError, "after the year 9999"),
+        (pa.table({"a": [10**12, 10**12, None]}), {"timestamp": "a"}, ConfigError, "has nulls"),
+        (pa.table({"a": [10**12, 10**12, -1]}), {"timestamp": "a"}, ConfigError, "1970 or earlier"),
+        (pa.table({"a": [10**12, 10**12, 1709550000]}), {"timestamp": "a"}, ConfigError, "1709550000.*1970.*unit='s'"),
+        (pa.table({"a": [20240304]}).to_reader(), {"timestamp": "a"}, ConfigError, "'a' has 20240304.*1970"),
+        (pa.table({"a": pa.array([1709550000]).dictionary_encode()}), {"timestamp": "a"}, ConfigError, "in 1970"),
+        (pa.table({"a": [1.0, 2.0, 2.0**53]}), {"key": "a"}, SerializationError, "key='a'.*exact id"),
+        (pa.table({"a": [10**12, 10**12, 10**18]}), {"timestamp": "a"}, ConfigError, "after the year 9999"),
         (pa.table({"a": [1.5]}), {"timestamp": "a"}, ConfigError, "such as 1.5"),
         (pa.table({"a": ["noon"]}), {"timestamp": "a"}, ConfigError, "such as 'noon'"),
     ],
@@ -225,3 +232,120 @@ def test_a_pandas_index_is_stored_unless_it_numbers_the_rows(store: kafkalite.St
     ):
         store.topic("t").append_table(variant)
     assert list(map(list, values(store))) == [["a", "at"]] * 3 + [["index", "a"]]
+
+
+def test_an_index_that_differs_from_the_column_of_its_name_is_refused(store: kafkalite.Store) -> None:
+    frame = pytest.importorskip("pandas").DataFrame({"a": [1, 2]}).set_index("a").assign(a=[3, 4])
+
+    with pytest.raises(ConfigError, match="both named 'a'"):
+        store.topic("t").append_table(frame)
+
+
+def through_parquet(frame: Any) -> pa.Table:
+    return parquet.read_table(BytesIO(frame.to_parquet()))
+
+
+@pytest.mark.parametrize("name", ["id", None])
+@pytest.mark.parametrize("ids", [range(1, 4), range(9, 0, -3), [1, 5, 3]], ids=str)
+def test_parquet_gives_the_records_of_its_frame(store: kafkalite.Store, ids: Any, name: str | None) -> None:
+    pd = pytest.importorskip("pandas")
+    frame = pd.DataFrame({"item": ["tea", "cake", "jam"]}, index=pd.Index(ids, name=name))
+    table = pa.Table.from_batches(through_parquet(frame).to_batches(max_chunksize=2))
+
+    store.topic("t").append_table(table)
+
+    assert values(store) == frame.reset_index(drop=name is None).to_dict("records")
+
+
+def test_an_index_that_cannot_be_restored_is_refused(store: kafkalite.Store) -> None:
+    pd = pytest.importorskip("pandas")
+    table = through_parquet(pd.DataFrame({"item": ["tea", "cake"]}, index=pd.RangeIndex(1, 3, name="id")))
+
+    for part in table[1:], table.to_reader():
+        with pytest.raises(SerializationError, match="index 'id'"):
+            store.topic("t").append_table(part)
+    store.topic("t").append_table(table[1:].replace_schema_metadata())
+
+    assert values(store) == [{"item": "cake"}]
+
+
+@pytest.mark.parametrize(
+    ("options", "seven"),
+    [
+        ({}, b"7"),
+        ({"key_format": "json"}, b"7"),
+        ({"key": int | None}, 7),
+        ({"key": kafkalite.optional(kafkalite.JSON)}, 7),
+    ],
+)
+def test_an_id_is_the_same_key_in_a_chunk_with_a_null(store: kafkalite.Store, options: Any, seven: object) -> None:
+    pd = pytest.importorskip("pandas")
+    topic = store.topic("t", **options)
+
+    for chunk in pd.read_csv(StringIO("customer,item\n7,tea\n8,cake\n7,jam\n,bread\n"), chunksize=2):
+        topic.append_table(chunk, key="customer")
+
+    first, _, third, fourth = (record.key for record in topic.read())
+    assert repr(first) == repr(third) == repr(seven)
+    assert fourth is None
+    assert list(store.sql("SELECT customer FROM t ORDER BY _offset")) == [(7,), (8,), (7,), (None,)]
+
+
+def test_float_keys_stay_floats_where_they_are_meant(store: kafkalite.Store) -> None:
+    store.topic("typed", key=kafkalite.json(float)).append_table(pa.table({"x": [7.0]}), key="x")
+    store.topic("raw").append_table(pa.table({"x": [7.5]}), key="x")
+
+    assert next(store.topic("typed").read()).key == b"7.0"
+    assert next(store.topic("raw").read()).key == b"7.5"
+
+
+def test_times_in_1970_are_accepted(store: kafkalite.Store) -> None:
+    store.topic("t").append_table(pa.table({"at": pa.array([5], pa.timestamp("ms"))}), timestamp="at")
+
+    assert next(store.topic("t").read()).timestamp_ms == 5
+
+
+class Plane(msgspec.Struct, omit_defaults=True, rename="camel"):
+    tail_number: str
+    seats: int = 100
+
+
+class Fleet(msgspec.Struct):
+    planes: list[Plane]
+
+
+@pytest.mark.parametrize(
+    ("value_type", "row", "text"),
+    [
+        (Flight, {"number": 7, "at": NOON, "origin": "EWR", "miles": 0}, "Flight has no field for 'origin', 'miles'"),
+        (Fleet, {"planes": [{"tailNumber": "N1", "year": 1999}]}, "no field for 'planes.year'"),
+        (Flight | Plane, {"type": "Plane", "tailNumber": "N1", "number": 7}, "no field for 'number'"),
+    ],
+)
+def test_a_class_drops_no_column(store: kafkalite.Store, value_type: Any, row: dict[str, Any], text: str) -> None:
+    with pytest.raises(SerializationError, match=text):
+        store.topic("t", value=value_type).append_table(pa.Table.from_pylist([row]))
+
+    assert store.topics() == ["t"]
+    assert values(store) == []
+
+
+def rename_tail(fields: dict[str, Any]) -> dict[str, Any]:
+    return {"tailNumber": fields["tail"]} if "tail" in fields else fields
+
+
+@pytest.mark.parametrize(
+    ("value_type", "row"),
+    [
+        (Plane, {"tailNumber": "N1", "seats": 100}),
+        (Flight | Plane, {"type": "Plane", "tailNumber": "N1", "number": None}),
+        (kafkalite.json(Plane, upcast=rename_tail), {"tail": "N1"}),
+    ],
+    ids=["omitted default", "null", "upcast"],
+)
+def test_a_column_that_loses_nothing_is_accepted(store: kafkalite.Store, value_type: Any, row: dict[str, Any]) -> None:
+    topic = store.topic("t", value=value_type)
+
+    topic.append_table(pa.Table.from_pylist([row]))
+
+    assert [record.value for record in topic.read()] == [Plane("N1")]
