@@ -310,14 +310,18 @@ class QueryResult(Iterator[Row]):
             table = self._source.table("arrow")
             return write_parquet(file, table, self._source.types)
 
-    def to_csv(self, path: str | os.PathLike[str]) -> int:
+    def to_csv(self, path: str | os.PathLike[str], *, raw: bool = False) -> int:
         """Run the query to completion, and write its result as a CSV file with a header, in UTF-8.
 
         The file appears only when it is complete, and replaces an existing one. NULL is an empty field, an empty string
         is `""`, and lists, structs and maps are JSON. The file is no more readable than a local store.
 
+        Text or a column name that a spreadsheet would run as a formula, such as `=A1` or `@SUM(A1)`, gets a leading
+        apostrophe. Numbers are unchanged.
+
         Args:
             path: The file to write.
+            raw: Whether to write all text unchanged, for a file that only programs read.
 
         Returns:
             The number of rows.
@@ -334,7 +338,7 @@ class QueryResult(Iterator[Row]):
             rows = self._source.rows()
             # The columns are final only after the first row has been read.
             first_rows = list(islice(rows, 1))
-            return write_csv(file, self._source.columns, chain(first_rows, rows))
+            return write_csv(file, self._source.columns, chain(first_rows, rows), raw=raw)
 
     def _check_exportable(self) -> None:
         refuse_query(self._backend)

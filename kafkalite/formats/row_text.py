@@ -9,6 +9,9 @@ from decimal import Decimal
 from typing import Final
 
 _NEEDS_QUOTES: Final = re.compile(r'[,"\r\n]|\A\Z')
+_FORMULA_START: Final = re.compile(r"[\t\r\n]|\s*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+"""What can make a spreadsheet run a cell, even a quoted one. Some also accept the full-width forms of the signs."""
+_NEGATIVE_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _BLOB_ESCAPES: Final = {byte: f"\\x{byte:02X}" for byte in range(256) if not 32 <= byte < 127 or byte == ord("\\")}
 
 
@@ -56,12 +59,26 @@ def for_json(value: object, blob: Callable[[bytes], str] = readable_blob) -> obj
     return as_text(value, blob)
 
 
-def csv_line(values: Iterable[object]) -> str:
-    """Format a row without a line break. As in PostgreSQL, null is an empty field and an empty string is `""`."""
-    return ",".join("" if value is None else _csv_field(as_text(value, exact_blob)) for value in values)
+def csv_line(values: Iterable[object], *, raw: bool) -> str:
+    """Format a row without a line break. As in PostgreSQL, null is an empty field and an empty string is `""`.
+
+    Unless `raw` is set, text that a spreadsheet would run as a formula gets a leading apostrophe.
+    """
+    return ",".join(_csv_field(value, raw=raw) for value in values)
 
 
-def _csv_field(text: str) -> str:
+def _is_formula(text: str) -> bool:
+    # A negative number is harmless, and is often text: JSON stores decimals as strings.
+    return _FORMULA_START.match(text) is not None and not _NEGATIVE_NUMBER.fullmatch(text)
+
+
+def _csv_field(value: object, *, raw: bool) -> str:
+    if value is None:
+        return ""
+
+    text = as_text(value, exact_blob)
+    if not raw and isinstance(value, str | bytes) and _is_formula(text):
+        text = f"'{text}"
     if not _NEEDS_QUOTES.search(text):
         return text
     return '"' + text.replace('"', '""') + '"'

@@ -65,11 +65,11 @@ def _create(temporary: Path, target: Path, store_access: FileAccess | None) -> B
     return file
 
 
-def write_csv(file: BinaryIO, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> int:
-    """Write a header and the rows, and return the number of rows."""
-    file.write(f"{csv_line(columns)}\n".encode())
+def write_csv(file: BinaryIO, columns: Sequence[str], rows: Iterable[Sequence[object]], *, raw: bool) -> int:
+    """Write a header and the rows, and return the number of rows. `raw` is as in `csv_line`."""
+    file.write(f"{csv_line(columns, raw=raw)}\n".encode())
     count = 0
     for row in rows:
-        file.write(f"{csv_line(row)}\n".encode())
+        file.write(f"{csv_line(row, raw=raw)}\n".encode())
         count += 1
     return count

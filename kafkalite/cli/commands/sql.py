@@ -57,8 +57,13 @@ STOP_SECONDS: Final = 8.0
     help="Write the result to FILE.parquet or FILE.csv.",
 )
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
+@click.option(
+    "--raw", is_flag=True, help="In CSV, put no apostrophe before text that a spreadsheet would run as a formula."
+)
 @json_option
-def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | None, as_csv: bool, as_json: bool) -> None:
+def sql(
+    store: str, query: str | None, *, run: bool, once: bool, path: str | None, as_csv: bool, raw: bool, as_json: bool
+) -> None:
     """Run SQL over topics.
 
     Without QUERY, it starts a shell, or reads a script from standard input. With --run, it reads standard input only
@@ -77,9 +82,9 @@ def sql(store: str, query: str | None, *, run: bool, once: bool, path: str | Non
     if path is not None and (run or as_csv or as_json):
         raise click.UsageError("--output cannot be combined with --run, --csv or --json: omit one")
 
-    session = SqlSession(store, once=once)
+    session = SqlSession(store, once=once, raw=raw)
     if as_csv:
-        session.row_format = "csv"
+        session.row_format = "raw_csv" if raw else "csv"
     elif as_json:
         session.row_format = "json"
 

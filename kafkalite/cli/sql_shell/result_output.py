@@ -24,7 +24,7 @@ from kafkalite.cli import output
 from kafkalite.formats.row_text import as_text, csv_line, for_json, unique_names
 from kafkalite.runtime.log import printable
 
-Format = Literal["table", "csv", "json"]
+Format = Literal["table", "csv", "raw_csv", "json"]
 
 BATCH_ROWS: Final = 10_000
 """The number of rows that are measured before they are printed. A later batch may widen a column."""
@@ -42,8 +42,8 @@ def print_rows(result: QueryResult, rows: Iterator[Row], row_format: Format, max
     def new_printer() -> _Table | _Csv | _Json:
         if row_format == "table":
             return _Table(is_streaming=result.is_endless, max_characters=max_characters)
-        if row_format == "csv":
-            return _Csv(may_retract=result.may_retract)
+        if row_format in ("csv", "raw_csv"):
+            return _Csv(may_retract=result.may_retract, raw=row_format == "raw_csv")
         return _Json()
 
     printer = new_printer()
@@ -84,7 +84,8 @@ class _Json:
 class _Csv:
     """Prints CSV with a header. If rows may be retracted, each line has the additional column `DELETED`."""
 
-    def __init__(self, *, may_retract: bool) -> None:
+    def __init__(self, *, may_retract: bool, raw: bool) -> None:
+        self._raw = raw
         self._may_retract = may_retract
         self._has_header = False
         self._is_terminal = sys.stdout.isatty()
@@ -97,7 +98,7 @@ class _Csv:
             yield self._line(row, "true" if change_of(row).deleted else "false")
 
     def _line(self, values: Sequence[object], deleted: str) -> str:
-        line = csv_line([*values, deleted] if self._may_retract else values)
+        line = csv_line([*values, deleted] if self._may_retract else values, raw=self._raw)
         return printable(line) if self._is_terminal else line
 
 

@@ -39,6 +39,8 @@ class SqlSession:
     row_format: Format = "table"
     once: bool = False
     """Whether an INSERT stops when it has caught up."""
+    raw: bool = False
+    """Whether CSV files keep text that a spreadsheet would run as a formula."""
     is_streaming: bool = False
     """Whether the latest statement runs until it is stopped."""
 
@@ -90,7 +92,7 @@ class SqlSession:
             if not is_url(self.store) and path.exists() and path.samefile(Path(self.store)):
                 raise CommandFailedError(f"{path} is the store itself: export to another file")
             result = opened.sql(query)
-            count = result.to_parquet(path) if file_format == "parquet" else result.to_csv(path)
+            count = result.to_parquet(path) if file_format == "parquet" else result.to_csv(path, raw=self.raw)
         output.print_message(f"wrote {output.plural(count, 'row')} to {path}")
 
 

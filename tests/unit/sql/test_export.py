@@ -1,6 +1,7 @@
 """`QueryResult.to_parquet` and `to_csv`. DuckDB reads the files back, and compares them with its own result."""
 
 import asyncio
+import csv
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,6 +46,20 @@ def test_csv_keeps_values(store: kafkalite.Store, tmp_path: Path) -> None:
         types = dict(zip(expected.columns, map(str, expected.types), strict=True))
         exported = database.read_csv(str(tmp_path / "out.csv"), header=True, dtype=types, allow_quoted_nulls=False)
         assert exported.fetchall() == expected.fetchall()
+
+
+def test_csv_neutralizes_formulas_unless_it_is_raw(store: kafkalite.Store, tmp_path: Path) -> None:
+    formulas = ['=HYPERLINK("a","b")', "@SUM(A1)", "+SUM(A1)", "-2+SUM(A1)", " =A1", "\t=A1", "\r=A1", "\uff1dA1"]
+    others = ["a=b", "'quoted'", "-2.50"]
+    store.topic("texts", value=dict).append_many({"text": text} for text in formulas + others)
+
+    def exported(*, raw: bool) -> list[str]:
+        store.sql("SELECT text FROM texts ORDER BY _offset").to_csv(tmp_path / "out.csv", raw=raw)
+        with (tmp_path / "out.csv").open(encoding="utf-8", newline="") as file:
+            return [row["text"] for row in csv.DictReader(file)]
+
+    assert exported(raw=False) == [f"'{text}" for text in formulas] + others
+    assert exported(raw=True) == formulas + others
 
 
 def test_a_failed_export_leaves_the_existing_file(store: kafkalite.Store, tmp_path: Path) -> None:

@@ -42,6 +42,23 @@ def test_it_prints_csv_and_json(run: Run, shop: Path) -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.parametrize(
+    ("options", "expected"), [([], "'=a,b,c,d\n'@x,'+y,-5,-2.5\n"), (["--raw"], "=a,b,c,d\n@x,+y,-5,-2.5\n")]
+)
+def test_csv_has_no_formulas_unless_it_is_raw(
+    run: Run, shop: Path, tmp_path: Path, options: list[str], expected: str
+) -> None:
+    query = """SELECT '@x' AS "=a", '+y'::BLOB AS b, -5 AS c, -2.5 AS d"""
+
+    printed = run("sql", shop, query, "--csv", *options).stdout
+    run("sql", shop, query, "--output", tmp_path / "output.csv", *options)
+    run("sql", shop, f"COPY ({query}) TO '{tmp_path}/copy.csv'", *options)
+
+    assert printed == expected
+    assert (tmp_path / "output.csv").read_text() == expected
+    assert (tmp_path / "copy.csv").read_text() == expected
+
+
 def test_it_prints_rows_as_they_come(run: Run, shop: Path) -> None:
     text = "SELECT item, amount FROM orders EMIT CHANGES LIMIT 2"
     assert run("sql", shop, text).stdout == "item        amount\ntea         1500\npot, red    -\n"
