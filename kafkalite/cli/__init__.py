@@ -18,6 +18,7 @@ Modules:
     record_format   the format strings of `consume` and `produce`
     decoding        converts between keys or values and their text
     input_files     opens, unpacks and decodes a file
+    input_lines     splits a file into lines
     table_files     reads CSV and Parquet files
 
     counts          counts the records of topics

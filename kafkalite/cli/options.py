@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable
 from difflib import get_close_matches
 from importlib import import_module
-from typing import Any, Final, TextIO
+from typing import Any, BinaryIO, Final
 
 import rich_click as click
 from click import get_current_context
@@ -27,6 +27,7 @@ from click.shell_completion import CompletionItem
 import kafkalite
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import ARGUMENT, ENVIRONMENT, OPTION, store_of
+from kafkalite.cli.input_files import InputError, InputFile
 from kafkalite.cli.position import PositionType
 from kafkalite.config import without_login
 from kafkalite.errors import StoreNotFoundError, UnknownTopicError
@@ -85,7 +86,7 @@ def command_config_option[F: Callable[..., Any]](command: F) -> F:
     """Add `--command-config`, whose settings `connect` uses for a kafka:// URL."""
     return click.option(
         "--command-config",
-        type=click.File(),
+        type=click.File("rb"),
         callback=_keep_connection,
         expose_value=False,
         metavar="FILE",
@@ -95,7 +96,7 @@ def command_config_option[F: Callable[..., Any]](command: F) -> F:
     )(command)
 
 
-def _keep_connection(ctx: click.Context, parameter: click.Parameter, file: TextIO | None) -> None:
+def _keep_connection(ctx: click.Context, parameter: click.Parameter, file: BinaryIO | None) -> None:
     ctx.meta[_CONNECTION] = read_settings(ctx, parameter, file)
 
 
@@ -201,25 +202,31 @@ def settings_option[F: Callable[..., Any]](command: F) -> F:
     )(command)
 
 
-def read_settings(_: click.Context, __: click.Parameter, file: TextIO | None) -> dict[str, str] | None:
+def read_settings(_: click.Context, __: click.Parameter, file: BinaryIO | None) -> dict[str, str] | None:
     """Parse a file of NAME=VALUE lines, as Kafka's tools do. `#` starts a comment line."""
     if file is None:
         return None
     try:
         with file:
-            lines = [line.strip() for line in file]
-    except UnicodeDecodeError:
-        raise click.BadParameter(f"the file is not valid {file.encoding}: convert it to that encoding") from None
+            lines = [line.strip() for line in InputFile("the file", file, has_option=False).text()]
+    except InputError as error:
+        raise click.BadParameter(str(error)) from None
 
     settings = {}
     for number, line in enumerate(lines, start=1):
         if not line or line.startswith("#"):
             continue
-        pair = re.fullmatch(r"([\w-]+[._][\w.-]+)\s*=\s*(.*)", line)
+        pair = re.fullmatch(r"([\w.-]+)\s*=\s*(.*)", line)
         if pair is None or _has_login(*pair.groups()):
             # The line is not shown, because it may contain a password.
             raise click.BadParameter(f"line {number} is not NAME=VALUE")
         name, value = pair.groups()
+        if not re.search(r"[\w-][._].", name):
+            # The name is not shown, because it may be the end of a password in base64.
+            raise click.BadParameter(
+                f"line {number} is not a connection setting, such as client.id: remove it. "
+                "Pass a producer's settings, such as acks, to `kafkalite produce` with -c"
+            )
         settings[name] = value
     return settings
 

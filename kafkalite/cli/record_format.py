@@ -240,6 +240,7 @@ class LineFormat:
         names = [name for name, _ in self._fields]
         if not names or len(set(names)) < len(names):
             raise FormatError(f"format {text!r}: use at least one of %v %k %p %t %d %h, each at most once")
+        self.names_topic = "topic" in names
 
     def read(self, line: bytes) -> Line:
         """Parse a line without its terminator; raises `FormatError`."""
@@ -319,6 +320,18 @@ _MEMBERS: Final = {
 }
 
 
+def parse_json(line: bytes) -> Any:
+    """Parse a line of JSON in UTF-8; raises `FormatError`."""
+    try:
+        return json.loads(line.decode())
+    except UnicodeDecodeError:
+        raise FormatError("it is not UTF-8: pass --encoding with the file's encoding, such as cp1252") from None
+    except json.JSONDecodeError as error:
+        raise FormatError(f"it is not JSON: {error.msg} at character {error.pos + 1}") from None
+    except (ValueError, RecursionError) as error:
+        raise FormatError(f"it is not JSON: {error}") from None
+
+
 def read_json(line: bytes) -> Line:
     """Read a record from the JSON that `consume --json` prints; raises `FormatError`.
 
@@ -326,10 +339,7 @@ def read_json(line: bytes) -> Line:
     Topic, partition and offset are ignored: the command and the key determine where the record goes. So are
     `…_decoded`, which repeat the bytes in another form.
     """
-    try:
-        members = json.loads(line)
-    except (ValueError, RecursionError) as error:
-        raise FormatError(f"it is not JSON: {error}") from None
+    members = parse_json(line)
     if not isinstance(members, dict):
         raise FormatError('it is not a JSON object: write {"key": …, "value": …}')
     if unknown := sorted(set(members) - _MEMBERS):

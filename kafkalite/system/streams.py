@@ -3,8 +3,6 @@
 import errno
 import io
 import sys
-from codecs import BOM_UTF8
-from collections.abc import Iterable, Iterator
 from typing import Final
 
 END_OF_INPUT: Final = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
@@ -23,17 +21,3 @@ def is_broken_pipe(error: OSError) -> bool:
     # An error of the C runtime has a `winerror` of None. On other platforms, the attribute is missing.
     is_from_the_runtime = getattr(error, "winerror", 0) is None and error.filename is None
     return isinstance(error, BrokenPipeError) or (is_from_the_runtime and error.errno == errno.EINVAL)
-
-
-def lines(stream: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield lines without their endings. On Windows, also drop carriage returns and a byte order mark."""
-    if sys.platform == "win32":
-        for number, line in enumerate(stream):
-            ending = b"\r\n" if line.endswith(b"\r\n") else b"\n"
-            content = line.removesuffix(ending)
-            if number == 0:
-                content = content.removeprefix(BOM_UTF8)
-            yield content
-    else:
-        for line in stream:
-            yield line.removesuffix(b"\n")

@@ -68,7 +68,7 @@ def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> d
 @click.option(
     "--from-config",
     "source_config",
-    type=click.File(),
+    type=click.File("rb"),
     callback=read_settings,
     metavar="FILE",
     help="Connection settings for FROM, such as a login, one NAME=VALUE per line.",
@@ -76,7 +76,7 @@ def _renames(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> d
 @click.option(
     "--to-config",
     "target_config",
-    type=click.File(),
+    type=click.File("rb"),
     callback=read_settings,
     metavar="FILE",
     help="Connection settings for TO, in the format of --from-config.",

@@ -6,22 +6,20 @@ immediately.
 """
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from functools import cache
-from io import BufferedIOBase
-from pathlib import Path
 from time import perf_counter
-from typing import IO, Any, Final, cast
+from typing import Any, Final, NamedTuple
 
 import rich_click as click
 
 import kafkalite
-from kafkalite.cli import output
+from kafkalite.cli import input_lines, output
 from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.input_files import STANDARD_INPUT, format_suffix
+from kafkalite.cli.input_files import STANDARD_INPUT, InputError, InputFile, format_suffix, open_input
 from kafkalite.cli.options import (
     complete_topic,
     connect,
@@ -33,13 +31,13 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import ExactBytes, FormatError, Line, LineFormat, delimited, header, read_json
+from kafkalite.config import MAX_RECORD_BYTES
 from kafkalite.errors import ClosedError
 from kafkalite.formats.serde import recorded
 from kafkalite.runtime.extras import Extra
 from kafkalite.system import streams
 
 MAX_SHOWN_FAILURES: Final = 10
-CHUNK_BYTES: Final = 1 << 18
 TABLES: Final = ("csv", "tsv", "parquet")
 
 Read = Callable[[bytes], Line]
@@ -117,10 +115,14 @@ def produce(
     row becomes a JSON object. CSV and TSV files need a header row, and may be compressed (.gz, .zst). Reading tables
     needs the `sql` extra.
 
+    Files named *.gz, *.bz2, *.zst or *.zip are unpacked. Without an option for lines, those of *.jsonl, *.ndjson and
+    *.json must be JSON, and blank ones are skipped. JSON and tables are UTF-8, and other lines are bytes; --encoding
+    converts any of them to UTF-8. A byte order mark and the \r of a \r\n are dropped.
+
     -c sets producer settings, such as -c linger.ms=100.
     """
     try:
-        read, terminator = _reader(template, key_delimiter, is_json=is_json)
+        syntax = _syntax(template, key_delimiter, is_json=is_json)
         common_key = None if key is None else key.encode()
         common = Line(key=common_key, headers=tuple(map(header, headers)))
         delay_seconds = None if delay is None else duration_ms(delay) / 1000
@@ -157,12 +159,23 @@ def produce(
         formats_of = cache(lambda name: opened.topic(name, create=False).formats)
         with opened.producer(config=settings) as producer:
             sender = _Sender(
-                producer, topic, common._replace(partition=partition), read, formats_of, delay_seconds, nulls=nulls
+                producer,
+                topic,
+                common._replace(partition=partition),
+                syntax,
+                _max_line_bytes(syntax, target),
+                formats_of,
+                delay_seconds,
+                nulls=nulls,
             )
             if not files and not quiet and sys.stdin.isatty():
                 output.print_message(f"Type records, one per line. Press {streams.END_OF_INPUT} to finish.")
-            for name in names:
-                sender.send_all(name, terminator)
+            try:
+                for name in names:
+                    sender.send_all(name, encoding)
+            except InputError as error:
+                producer.flush()
+                raise InputError(f"{error}. Sent before that: {output.plural(sender.sent, 'record')}.") from error
         if not quiet:
             output.print_message(sender.summary(perf_counter() - started))
     if sender.failed:
@@ -208,17 +221,33 @@ def _send_tables(
             )
 
 
-def _reader(template: str | None, key_delimiter: str | None, *, is_json: bool) -> tuple[Read, bytes]:
-    """Return the function that parses a line, and the line terminator."""
+class _Syntax(NamedTuple):
+    """What the options say about a line."""
+
+    read: Read
+    end: bytes = b"\n"
+    is_json: bool = False
+    is_default: bool = False
+    """No option describes the lines, so a file's name may."""
+    names_topic: bool = False
+
+
+def _syntax(template: str | None, key_delimiter: str | None, *, is_json: bool) -> _Syntax:
     if [template is not None, key_delimiter is not None, is_json].count(True) > 1:
         raise click.UsageError("--format, --key-delimiter and --json each describe a line: use only one")
     if is_json:
-        return read_json, b"\n"
+        return _Syntax(read_json, is_json=True)
     if key_delimiter is not None:
         separator = delimited(key_delimiter)
-        return lambda line: _keyed(line, separator), b"\n"
+        return _Syntax(lambda line: _keyed(line, separator))
     line_format = LineFormat(template or r"%v\n")
-    return line_format.read, line_format.end
+    return _Syntax(line_format.read, line_format.end, is_default=template is None, names_topic=line_format.names_topic)
+
+
+def _max_line_bytes(syntax: _Syntax, topic: kafkalite.Topic[Any, Any]) -> int:
+    if syntax.names_topic:
+        return MAX_RECORD_BYTES  # A line's topic, and so its limit, is unknown until the line is parsed.
+    return input_lines.max_line_bytes(min(topic.settings["max_message_bytes"], MAX_RECORD_BYTES))
 
 
 def _keyed(line: bytes, separator: bytes) -> Line:
@@ -234,7 +263,8 @@ class _Sender:
     producer: kafkalite.Producer
     topic: str
     common: Line
-    read: Read
+    syntax: _Syntax
+    max_line_bytes: int
     formats_of: Callable[[str], tuple[str, str]]
     """Returns the key format and the value format of a topic."""
     delay: float | None
@@ -245,29 +275,50 @@ class _Sender:
     last: kafkalite.Delivery[Any] | None = None
     """The delivery of the last record, for the schedule id in the summary."""
 
-    def send_all(self, name: str, end: bytes) -> None:
-        """Send every line of a file."""
-        with click.open_file(name, "rb") as stream:
-            total = None if name == STANDARD_INPUT else Path(name).stat().st_size
-            shown = "standard input" if name == STANDARD_INPUT else name
-            with _progress_bar(stream, shown, total) as advance:
-                for number, line in enumerate(pieces(cast("BufferedIOBase", stream), end), start=1):
-                    self._send(line, shown, number)
-                    advance(len(line) + len(end))
+    def send_all(self, name: str, encoding: str | None) -> None:
+        """Send every line of a file. Raises `InputError` if the rest of the file cannot be read."""
+        syntax = self.syntax
+        suffix = format_suffix(name)
+        is_json_file = syntax.is_default and suffix in input_lines.JSON_SUFFIXES
+        read = input_lines.read_json_value if is_json_file else syntax.read
 
-    def _send(self, line: bytes, name: str, number: int) -> None:
-        """Parse and send a line. A failure is counted, and reported with the input's `name` and the line `number`."""
+        with open_input(name, encoding) as file, _progress_bar(file) as advance:
+            lines = input_lines.read_lines(file, syntax.end, self.max_line_bytes, advance)
+            if syntax.is_default or syntax.is_json:
+                lines = input_lines.refusing_json_document(lines, file.name, suffix)
+            has_tombstones = self.nulls and self.common.key is not None
+            if syntax.is_json or (is_json_file and not has_tombstones):
+                lines = input_lines.without_blanks(lines)
+
+            for number, line in lines:
+                if line is None:
+                    self._report(file.name, number, self._too_long())
+                else:
+                    self._send(read, line, file.name, number)
+
+    def _send(self, read: Read, line: bytes, name: str, number: int) -> None:
+        """Parse and send a line, or report why that fails."""
         try:
-            self._send_record(self.read(line))
+            self._send_record(read(line))
         except ClosedError:
             raise
         except (FormatError, kafkalite.KafkaliteError) as error:
-            self.failed += 1
-            if self.failed <= MAX_SHOWN_FAILURES:
-                show_error(CommandFailedError(f"{name}, line {number}: {error}"))
+            self._report(name, number, str(error))
         else:
             self.sent += 1
             self.sent_bytes += len(line)
+
+    def _report(self, name: str, number: int, problem: str) -> None:
+        """Count a failed line, and show the first ones with the input's `name` and the line `number`."""
+        self.failed += 1
+        if self.failed <= MAX_SHOWN_FAILURES:
+            show_error(CommandFailedError(f"{name}, line {number}: {problem}"))
+
+    def _too_long(self) -> str:
+        return (
+            f"it is longer than {output.size(self.max_line_bytes)}, which is too large for a record: "
+            "write one record per line, or increase the topic's max.message.bytes"
+        )
 
     def _send_record(self, record: Line) -> None:
         """Send a parsed line. Its own key and partition take precedence over those of the options."""
@@ -309,19 +360,6 @@ def _stored(topic: str, part: recorded.Part, format_name: str, data: bytes | Non
     return recorded.from_text(topic, part, format_name, data)
 
 
-def _progress_bar(stream: IO[Any], name: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
+def _progress_bar(file: InputFile) -> AbstractContextManager[Callable[[int], None]]:
     """Return a progress bar, unless the input is typed."""
-    return nullcontext(lambda _: None) if stream.isatty() else output.progress(name, total, "bytes")
-
-
-def pieces(stream: BufferedIOBase, end: bytes) -> Iterator[bytes]:
-    """Split a stream at `end`. A nonempty remainder is the last piece."""
-    if end == b"\n":
-        yield from streams.lines(stream)
-        return
-    rest = b""
-    while chunk := stream.read1(CHUNK_BYTES):
-        *whole, rest = (rest + chunk).split(end)
-        yield from whole
-    if rest:
-        yield rest
+    return nullcontext(lambda _: None) if file.is_terminal else output.progress(file.name, file.size, "bytes")

@@ -18,7 +18,8 @@ from kafkalite import KafkaliteError
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
-from kafkalite.cli.options import json_option, open_store, store_or_url_argument
+from kafkalite.cli.input_files import STANDARD_INPUT, open_input
+from kafkalite.cli.options import encoding_option, json_option, open_store, store_or_url_argument
 from kafkalite.cli.service import query_runner_class, showing_log
 from kafkalite.cli.sql_shell.session import SqlSession, Terminated
 from kafkalite.cli.sql_shell.text import Export, format_of, statements
@@ -61,8 +62,18 @@ STOP_SECONDS: Final = 8.0
     "--raw", is_flag=True, help="In CSV, put no apostrophe before text that a spreadsheet would run as a formula."
 )
 @json_option
+@encoding_option
 def sql(
-    store: str, query: str | None, *, run: bool, once: bool, path: str | None, as_csv: bool, raw: bool, as_json: bool
+    store: str,
+    query: str | None,
+    *,
+    run: bool,
+    once: bool,
+    path: str | None,
+    as_csv: bool,
+    raw: bool,
+    as_json: bool,
+    encoding: str | None,
 ) -> None:
     """Run SQL over topics.
 
@@ -91,13 +102,13 @@ def sql(
     try:
         with handling(TERMINATION, _terminate):
             if path is not None:
-                session.export(_export(query, path))
+                session.export(_export(query, encoding, path))
             elif run:
-                _run_service(session, query)
+                _run_service(session, query, encoding)
             elif query is None and sys.stdin.isatty():
                 _run_shell(session)
             else:
-                _run_script(session, _script(query))
+                _run_script(session, _script(query, encoding))
     except Terminated:
         raise Exit(0 if run or session.is_streaming else TERMINATED) from None
 
@@ -106,11 +117,13 @@ def _terminate(_: int, __: object) -> NoReturn:
     raise Terminated
 
 
-def _script(query: str | None) -> Iterable[str]:
-    """Return the statements of QUERY or of standard input."""
-    if query is None or query == "-":
-        return statements(sys.stdin)
-    return list(statements([query])) or [query]  # An empty query is passed on, so that `Store.sql` reports it.
+def _script(query: str | None, encoding: str | None) -> Iterator[str]:
+    """Yield the statements of QUERY or of standard input."""
+    if query is None or query == STANDARD_INPUT:
+        with open_input(STANDARD_INPUT, encoding) as file:
+            yield from statements(file.text())
+    else:
+        yield from list(statements([query])) or [query]  # An empty query is passed on, so that `Store.sql` reports it.
 
 
 def _run_script(session: SqlSession, script: Iterable[str]) -> None:
@@ -122,11 +135,11 @@ def _run_script(session: SqlSession, script: Iterable[str]) -> None:
         open_store(session.store).close()  # Even an empty script reports a missing store.
 
 
-def _export(query: str | None, path: str) -> Export:
+def _export(query: str | None, encoding: str | None, path: str) -> Export:
     file_format = format_of(path)
     if file_format is None:
         raise click.UsageError(f"cannot determine the format of {path!r}: use the extension .parquet or .csv")
-    script = [] if query is None and sys.stdin.isatty() else list(_script(query))
+    script = [] if query is None and sys.stdin.isatty() else list(_script(query, encoding))
     if len(script) != 1:
         raise click.UsageError(f"--output needs exactly one query, but there are {len(script)}")
     return Export(script[0], Path(path), file_format)
@@ -156,12 +169,12 @@ def _exiting_if_stuck(signals: list[int]) -> Iterator[None]:
         finished.set()
 
 
-def _run_service(session: SqlSession, query: str | None) -> None:
+def _run_service(session: SqlSession, query: str | None, encoding: str | None) -> None:
     """Execute the script, if there is one, and then run the persistent queries."""
     runner_class = query_runner_class()
     if query is not None or _is_stdin_a_file():
         # An INSERT in the script stops once it has caught up, and the runner then continues it.
-        _run_script(replace(session, once=True), _script(query))
+        _run_script(replace(session, once=True), _script(query, encoding))
 
     signals: list[int] = []
     with showing_log(), _exiting_if_stuck(signals), open_store(session.store, write=True) as opened:

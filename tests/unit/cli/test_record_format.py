@@ -139,7 +139,7 @@ def test_json_that_is_no_text_is_sent_as_it_is_written() -> None:
         (b'{"value_base64": 5}', "not base64"),
         (b'{"headers": {"a": 1}}', "not list"),
         (b'{"headers": ["a"]}', "a header is written"),
-        (b"\xff", "not JSON"),
+        (b"\xff", "not UTF-8"),
         (b"[" * 100_000, "not JSON"),
     ],
 )

@@ -1,9 +1,7 @@
 """`kafkalite produce`."""
 
 import gzip
-import io
 import json
-import os
 import re
 from pathlib import Path
 
@@ -12,7 +10,6 @@ import pytest
 from pyarrow import parquet
 
 import kafkalite
-from kafkalite.cli.commands.produce import pieces
 from tests.unit.cli.conftest import Run
 
 
@@ -23,9 +20,7 @@ def sent(path: Path, topic: str = "orders") -> list[tuple[bytes | None, bytes | 
 
 
 def test_lines_of_standard_input_become_values(run: Run, layout_path: Path) -> None:
-    result = run(
-        "produce", "-s", layout_path, "orders", "--create", input=b"a\n\n\xff\r" + os.linesep.encode() + b"last"
-    )
+    result = run("produce", "-s", layout_path, "orders", "--create", input=b"a\n\n\xff\r\r\nlast")
     assert result.exit_code == 0
     assert result.stdout == ""
     assert result.stderr.startswith("4 records (7 B) to orders in ")
@@ -138,14 +133,6 @@ def test_consumed_json_produces_the_same_records(run: Run, orders: Path, tmp_pat
         was = sorted(record[3:] for record in store.topic("orders").read())
         assert sorted(record[3:] for record in copied.topic("copy").read()) == was
         assert copied.check().ok
-
-
-@pytest.mark.parametrize("end", [b"\n", b";", b"--", b"\0"])
-def test_input_is_split_across_chunk_boundaries(end: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kafkalite.cli.commands.produce.CHUNK_BYTES", 3)
-    assert list(pieces(io.BytesIO(end.join([b"one", b"", b"three", b""])), end)) == [b"one", b"", b"three"]
-    assert list(pieces(io.BytesIO(b"x" + end + b"rest"), end)) == [b"x", b"rest"]
-    assert list(pieces(io.BytesIO(b""), end)) == []
 
 
 CSV = b'zip,country,n,at\n01234,NA,NA,2013-01-01T10:00:00Z\n99999,"",2,2013-01-01T11:00:00Z\n,,,2013-01-01T12:00:00Z\n'
