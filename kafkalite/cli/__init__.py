@@ -19,7 +19,13 @@ Modules:
     decoding        converts between keys or values and their text
     input_files     opens, unpacks and decodes a file
     input_lines     splits a file into lines
+
     table_files     reads CSV and Parquet files
+    table_options   the options that describe such a file
+    table_checks    checks that a topic accepts its rows
+    csv_layout      finds a CSV file's separator and header
+    csv_blocks      splits it into rows and cells
+    csv_columns     settles the types of its columns
 
     counts          counts the records of topics
     disk_report     shows disk usage

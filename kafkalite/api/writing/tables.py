@@ -113,7 +113,7 @@ class TableRows:
 
         timestamps_ms = None
         if self._timestamp_column is not None:
-            timestamps_ms = _timestamps_ms(self._timestamp_column, batch[self._timestamp_column])
+            timestamps_ms = column_timestamps_ms(self._timestamp_column, batch[self._timestamp_column])
 
         return Rows(self._values(columns), keys, timestamps_ms)
 
@@ -413,7 +413,7 @@ def check_milliseconds(name: str, array: pa.Array | pa.ChunkedArray, advice: str
     raise ConfigError(f"the timestamp column {name!r} has {number}, which as milliseconds is {period}: {advice}")
 
 
-def _timestamps_ms(name: str, array: pa.Array) -> list[int]:
+def column_timestamps_ms(name: str, array: pa.Array) -> list[int]:
     """Convert a column to milliseconds since the Unix epoch. Raises `ConfigError`.
 
     Integers already are milliseconds. A time without a zone is UTC, and a date stands for its midnight.
@@ -428,6 +428,10 @@ def _timestamps_ms(name: str, array: pa.Array) -> list[int]:
         check_milliseconds(name, array, _CONVERT_TO_TIMES)
         timestamps_ms: list[int] = array.to_pylist()
         return timestamps_ms
+
+    if array.type in (pa.string(), pa.large_string()):
+        # Arrow refuses text with more than six decimals.
+        array = compute.replace_substring_regex(array, r"(\.\d{6})\d+", r"\1")
 
     # Arrow casts text with a zone only to a type with a zone, and text without one only to a type without. Try both.
     may_drop_nanoseconds = pa.types.is_timestamp(array.type)

@@ -31,6 +31,7 @@ from kafkalite.cli.options import (
 )
 from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import ExactBytes, FormatError, Line, LineFormat, delimited, header, read_json
+from kafkalite.cli.table_options import TableOptions, table_options
 from kafkalite.config import MAX_RECORD_BYTES
 from kafkalite.errors import ClosedError
 from kafkalite.formats.serde import recorded
@@ -48,6 +49,7 @@ Read = Callable[[bytes], Line]
     epilog=examples(
         "echo hello | kafkalite produce shop.klite greetings --create",
         "kafkalite produce shop.klite orders orders.csv --key-column customer --timestamp-column placed",
+        "kafkalite produce shop.klite parts parts.csv --column-type version=text",
         r"kafkalite produce shop.klite orders -f '%k\t%v' -z zstd < orders.tsv",
         "kafkalite consume old.klite orders --json | kafkalite produce shop.klite orders --json",
         "echo | kafkalite produce shop.klite orders -k alice -Z",
@@ -67,8 +69,7 @@ Read = Callable[[bytes], Line]
 @click.option("-K", "--key-delimiter", metavar="TEXT", help="Split each line into key and value at this text.")
 @click.option("--json", "is_json", is_flag=True, help="Read each line as a JSON object, as `consume --json` prints it.")
 @click.option("--table", type=click.Choice(TABLES), help="Read a table of this format, whatever the file's name.")
-@click.option("--key-column", metavar="NAME", help="The table's column with the keys.")
-@click.option("--timestamp-column", metavar="NAME", help="The table's column with the timestamps.")
+@table_options
 @encoding_option
 @click.option("-k", "--key", metavar="TEXT", help="The key for lines that have none.")
 @click.option(
@@ -90,8 +91,6 @@ def produce(
     key_delimiter: str | None,
     is_json: bool,
     table: str | None,
-    key_column: str | None,
-    timestamp_column: str | None,
     encoding: str | None,
     key: str | None,
     headers: Sequence[str],
@@ -102,6 +101,7 @@ def produce(
     create: bool,
     quiet: bool,
     settings: dict[str, str],
+    **table_parameters: Any,
 ) -> None:
     r"""Send the lines or rows of FILES, or of standard input, to a topic.
 
@@ -112,8 +112,9 @@ def produce(
     Hexadecimal, base64 and the output of `consume --json` are sent unchanged.
 
     Without --format, --key-delimiter and --json, a file named *.csv, *.tsv or *.parquet is read as a table, and each
-    row becomes a JSON object. CSV and TSV files need a header row, and may be compressed (.gz, .zst). Reading tables
-    needs the `sql` extra.
+    row becomes a JSON object. The whole file is checked before a row is stored. CSV and TSV files need a header row;
+    their separator and types are detected, and a title and empty rows are skipped. A key is the text of its cell.
+    Reading tables needs the `sql` extra.
 
     Files named *.gz, *.bz2, *.zst or *.zip are unpacked. Without an option for lines, those of *.jsonl, *.ndjson and
     *.json must be JSON, and blank ones are skipped. JSON and tables are UTF-8, and other lines are bytes; --encoding
@@ -135,24 +136,26 @@ def produce(
     has_lines = template is not None or key_delimiter is not None or is_json
     table_formats = [_table_format(name, table, has_lines=has_lines) for name in names]
     has_only_tables = all(table_formats)
-    if not has_only_tables and (any(table_formats) or key_column or timestamp_column):
+    options = TableOptions(**table_parameters)
+    if not has_only_tables and (any(table_formats) or options != TableOptions()):
         raise click.UsageError(
             "not every input is a table: pass --table to read all as tables, or send the other inputs in a separate "
-            "command, without --key-column and --timestamp-column"
+            "command, without the options for tables"
         )
     has_line_options = has_lines or common != Line() or partition is not None or nulls or delay or settings
     if has_only_tables and has_line_options:
         raise click.UsageError(
-            "a table takes only --key-column and --timestamp-column: remove the options for lines and the producer, "
+            "a table takes only the options for tables, such as --key-column: remove those for lines and the producer, "
             r"or pass -f '%v\n' to send the file's lines"
         )
+    options.check(table_formats)
 
     opened = connect(store) if create else open_store(store, write=True)
     with opened:
         target = _target_topic(opened, topic, create=create)
         if has_only_tables:
             tables = zip(names, map(str, table_formats), strict=True)
-            _send_tables(target, tables, key_column, timestamp_column, quiet=quiet)
+            _send_tables(target, tables, encoding, options, quiet=quiet)
             return
 
         started = perf_counter()
@@ -204,21 +207,23 @@ def _table_format(name: str, requested: str | None, *, has_lines: bool) -> str |
 def _send_tables(
     topic: kafkalite.Topic[Any, Any],
     files: Iterable[tuple[str, str]],
-    key: str | None,
-    timestamp: str | None,
+    encoding: str | None,
+    options: TableOptions,
     *,
     quiet: bool,
 ) -> None:
-    """Append the rows of each file, given as its name and format. `key` and `timestamp` are column names."""
+    """Append the rows of each file, given as its name and format."""
     with Extra("reading a table", "sql", "pyarrow", error=CommandFailedError):
         from kafkalite.cli import table_files  # noqa: PLC0415  (it needs the extra)
     for name, file_format in files:
         started = perf_counter()
-        rows = output.plural(table_files.append(topic, name, file_format, key, timestamp), "row")
+        imported = table_files.append(topic, name, file_format, encoding, options)
+        duration = output.format_duration(perf_counter() - started)
+        summary = f"{output.plural(imported.row_count, 'row')} of {name} to {topic.name} in {duration}"
+        if imported.title_lines:
+            summary += f"; skipped {output.plural(imported.title_lines, 'line')} above the header"
         if not quiet:
-            output.print_message(
-                f"{rows} of {name} to {topic.name} in {output.format_duration(perf_counter() - started)}"
-            )
+            output.print_message(summary)
 
 
 class _Syntax(NamedTuple):
