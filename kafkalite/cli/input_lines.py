@@ -6,6 +6,7 @@ terminator, nothing is dropped or checked, because the data may be binary.
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import Final
 
 from kafkalite.cli.input_files import InputError, InputFile
@@ -91,9 +92,22 @@ def refusing_json_document(lines: NumberedLines, name: str, suffix: str) -> Numb
     yield from lines
 
 
-def without_blanks(lines: NumberedLines) -> NumberedLines:
-    """Skip the lines that have only white space."""
-    return ((number, line) for number, line in lines if not _is_blank(line))
+def refusing_carriage_returns(lines: NumberedLines, name: str) -> NumberedLines:
+    r"""Pass the lines on, unless the first is a whole file whose lines end in \r alone."""
+    for number, line in islice(lines, 1):
+        if line and line.endswith(b"\r") and b"\r" in line.strip():
+            raise InputError(
+                rf"the lines of {name} end in a carriage return: convert each to \n, or pass a format such as -f '%v\r'"
+            )
+        yield number, line
+    yield from lines
+
+
+def without_blanks(lines: NumberedLines, separator: bytes | None = None) -> NumberedLines:
+    """Skip the lines that have only white space, unless it includes the `separator` of key and value."""
+    for number, line in lines:
+        if not _is_blank(line) or (line and separator and separator in line):
+            yield number, line
 
 
 def _is_blank(line: bytes | None) -> bool:

@@ -33,7 +33,7 @@ from kafkalite.cli.position import duration_ms
 from kafkalite.cli.record_format import ExactBytes, FormatError, Line, LineFormat, delimited, header, read_json
 from kafkalite.cli.table_options import TableOptions, table_options
 from kafkalite.config import MAX_RECORD_BYTES
-from kafkalite.errors import ClosedError
+from kafkalite.errors import ClosedError, StorePermissionError
 from kafkalite.formats.serde import recorded
 from kafkalite.runtime.extras import Extra
 from kafkalite.system import streams
@@ -234,6 +234,7 @@ class _Syntax(NamedTuple):
     is_json: bool = False
     is_default: bool = False
     """No option describes the lines, so a file's name may."""
+    key_separator: bytes | None = None
     names_topic: bool = False
 
 
@@ -244,7 +245,7 @@ def _syntax(template: str | None, key_delimiter: str | None, *, is_json: bool) -
         return _Syntax(read_json, is_json=True)
     if key_delimiter is not None:
         separator = delimited(key_delimiter)
-        return _Syntax(lambda line: _keyed(line, separator))
+        return _Syntax(lambda line: _keyed(line, separator), key_separator=separator)
     line_format = LineFormat(template or r"%v\n")
     return _Syntax(line_format.read, line_format.end, is_default=template is None, names_topic=line_format.names_topic)
 
@@ -252,7 +253,11 @@ def _syntax(template: str | None, key_delimiter: str | None, *, is_json: bool) -
 def _max_line_bytes(syntax: _Syntax, topic: kafkalite.Topic[Any, Any]) -> int:
     if syntax.names_topic:
         return MAX_RECORD_BYTES  # A line's topic, and so its limit, is unknown until the line is parsed.
-    return input_lines.max_line_bytes(min(topic.settings["max_message_bytes"], MAX_RECORD_BYTES))
+    try:
+        max_record_bytes = min(topic.settings["max_message_bytes"], MAX_RECORD_BYTES)
+    except StorePermissionError:
+        return MAX_RECORD_BYTES  # A user may write to a topic without the right to read its settings.
+    return input_lines.max_line_bytes(max_record_bytes)
 
 
 def _keyed(line: bytes, separator: bytes) -> Line:
@@ -289,11 +294,14 @@ class _Sender:
 
         with open_input(name, encoding) as file, _progress_bar(file) as advance:
             lines = input_lines.read_lines(file, syntax.end, self.max_line_bytes, advance)
+            is_keyed = syntax.key_separator is not None
             if syntax.is_default or syntax.is_json:
                 lines = input_lines.refusing_json_document(lines, file.name, suffix)
+            if syntax.is_default or syntax.is_json or is_keyed:
+                lines = input_lines.refusing_carriage_returns(lines, file.name)
             has_tombstones = self.nulls and self.common.key is not None
-            if syntax.is_json or (is_json_file and not has_tombstones):
-                lines = input_lines.without_blanks(lines)
+            if syntax.is_json or ((is_json_file or is_keyed) and not has_tombstones):
+                lines = input_lines.without_blanks(lines, syntax.key_separator)
 
             for number, line in lines:
                 if line is None:

@@ -17,6 +17,7 @@ import kafkalite
 from kafkalite.cli import input_lines
 from kafkalite.cli.input_files import InputFile, format_suffix, open_input
 from kafkalite.cli.options import read_settings
+from kafkalite.errors import StorePermissionError
 from tests.unit.cli.conftest import Run
 
 ROWS = [{"item": "café", "count": 1}, {"item": "tea", "count": 2}]
@@ -81,6 +82,7 @@ REFUSED = {
     "cut.zip": (zipped({"a": LINES})[:-5], "complete"),
     "marked.txt": (TEXT.encode("utf-16"), "--encoding utf-16"),
     "unmarked.txt": (TEXT.encode("utf-16-le"), "--encoding utf-16-le"),
+    "mac.txt": (b"a\rb\r", "carriage return"),
     "array.json": (json.dumps(ROWS).encode(), "JSON array"),
     "indented.json": (json.dumps(ROWS, indent=2).encode(), "JSON array"),
     "object.txt": (json.dumps(ROWS[0], indent=2).encode(), "indented JSON"),
@@ -151,6 +153,8 @@ def test_bad_json_lines_are_reported_and_skipped(produce: Run, path: Path) -> No
         ("a.txt", b"\xef\xbb\xbfal\t\xe9\r1\r\n", ("-f", r"%k\t%v\n"), [(b"al", b"\xe9\r1")]),
         ("a.txt", b"\xef\xbb\xbfa\r\n;b\r;", ("-f", "%v;"), [(None, b"\xef\xbb\xbfa\r\n"), (None, b"b\r")]),
         ("a.txt", b'\r\n{"value": "a"}\r\n\r\n', ("--json",), [(None, b"a")]),
+        ("a.txt", b"a\t1\n\n  \n\t\n", ("-K", r"\t"), [(b"a", b"1"), (b"", b"")]),
+        ("a.txt", b"\n", ("-K", ":", "-k", "al", "-Z"), [(b"al", None)]),
         ("a.jsonl", b"\r\n", ("-k", "al", "-Z"), [(b"al", None)]),
         ("a.json", b"[\n\n", ("-f", r"%v\n"), [(None, b"["), (None, b"")]),
     ],
@@ -193,6 +197,20 @@ def test_a_long_line_is_reported_and_skipped(produce: Run, path: Path, monkeypat
     assert result.exit_code == 1
     assert "line 2: it is longer than" in result.stderr
     assert stored(path) == [(None, b"a"), (None, b"b")]
+
+
+def test_a_user_who_may_not_read_settings_can_produce(
+    produce: Run, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: object) -> None:
+        raise StorePermissionError("allow DESCRIBE_CONFIGS")
+
+    monkeypatch.setattr(kafkalite.Topic, "settings", property(refuse))
+
+    result = produce("a.txt", b"a\n")
+
+    assert result.exit_code == 0
+    assert stored(path) == [(None, b"a")]
 
 
 def test_the_largest_record_survives_a_copy_as_json(run: Run, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
