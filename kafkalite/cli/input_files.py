@@ -11,7 +11,6 @@ import codecs
 import gzip
 import io
 import re
-import shutil
 import tempfile
 import zipfile
 import zlib
@@ -170,7 +169,7 @@ def open_input(name: str, encoding: str | None = None, *, rereadable: bool = Fal
         raw: Any = stack.enter_context(click.open_file(name, "rb"))
         if rereadable and (not raw.seekable() or raw.isatty()):
             copy = stack.enter_context(tempfile.TemporaryFile())
-            shutil.copyfileobj(raw, copy)
+            copy.writelines(_read_chunks(raw))
             copy.seek(0)
             raw = copy
         yield InputFile(name, raw, encoding)
