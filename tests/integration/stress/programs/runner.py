@@ -191,6 +191,9 @@ class Trial:
 
         remaining = self._remaining_inputs(store, self._program.group_kind)
         counts = self._model.output_counts(records) + Counter(remaining)
+        if Feature.LONE_PEEK in self._program.features and self._model.counts["kill"]:
+            # A peek uses up a job's deliveries, and the kill may have taken the buffered output of all of them.
+            counts.update(self._dead_inputs(store))
         for number in range(INPUT_COUNT):
             assert counts[number] > 0, f"input {number} is lost"
             if Feature.EXACTLY_ONCE in self._program.features:
@@ -201,6 +204,12 @@ class Trial:
         self._model.progress.check_repeats()
         if self._model.counts["completed"]:
             assert remaining == [], f"a clean stop repeats the inputs {remaining}"
+
+    def _dead_inputs(self, store: kafkalite.Store) -> list[int]:
+        name = f"{self._name}.dead-letters"
+        if name not in store.topics():
+            return []
+        return [record.value for record in store.topic(name, key=str, value=int).read()]
 
     def _remaining_inputs(self, store: kafkalite.Store, group_kind: str) -> list[int]:
         """Return the inputs that the group's next member gets."""
