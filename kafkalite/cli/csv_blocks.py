@@ -38,14 +38,14 @@ class Block:
 
     text: str
     first_line: int
-    separator: str
+    layout: Layout
 
     def cells(self, width: int) -> pa.RecordBatch:
         """Return the marked cells of the rows that are not blank. Raises `TableError` for a row of another width."""
-        data = self.text.encode()
+        data = self._without_spacing().encode()
         names = list(map(str, range(width)))
         syntax = arrow_csv.ParseOptions(
-            delimiter=self.separator, newlines_in_values=True, invalid_row_handler=self._skip_blank
+            delimiter=self.layout.separator, newlines_in_values=True, invalid_row_handler=self._skip_blank
         )
         try:
             table = arrow_csv.read_csv(
@@ -64,19 +64,26 @@ class Block:
         line, _ = next(islice(self._filled_rows(), index, None))
         return f"line {line}"
 
+    def _without_spacing(self) -> str:
+        """Return the text without the spaces that precede its cells, which Arrow cannot skip."""
+        if not self.layout.is_spaced:
+            return self.text
+        cell_start = rf"(?<![^{re.escape(self.layout.separator)}\r\n])"
+        return re.sub(rf'{cell_start} *((?:"[^"]*")*)', r"\1", self.text)
+
     def _filled_rows(self) -> Iterator[tuple[int, list[str]]]:
-        for line, _, cells in _rows(io.StringIO(self.text, newline=""), self.separator, self.first_line):
+        for line, _, cells in _rows(io.StringIO(self.text, newline=""), self.layout, self.first_line):
             if not _is_blank(cells):
                 yield line, cells
 
     def _skip_blank(self, row: arrow_csv.InvalidRow) -> str:
-        return "skip" if _is_blank(row.text.split(self.separator)) else "error"
+        return "skip" if _is_blank(row.text.split(self.layout.separator)) else "error"
 
     def _check_widths(self, width: int) -> None:
         for line, cells in self._filled_rows():
             if len(cells) != width:
                 raise TableError(
-                    f"the header has {width} columns, but this row has {len(cells)}, split at {self.separator!r}: "
+                    f"the header has {width} columns, but this row has {len(cells)}, split at {self.layout.separator!r}: "
                     "give it one cell for each column, and quote cells that contain the separator. If the file was "
                     "misread, pass --separator or --header-line",
                     f"line {line}",
@@ -89,19 +96,19 @@ class BlockReader:
     def __init__(self, text: IO[str], layout: Layout) -> None:
         """Read the header from `text`, which is at the start of the file and does not translate line ends."""
         self._text = text
-        self._separator = layout.separator
+        self._layout = layout
         self._lines = (line.replace(QUOTE, TRIPLED_QUOTE) for line in iter(text.readline, ""))
 
         for _ in range(layout.header_line - 1):
             text.readline()
-        _, self._next_line, header = next(_rows(self._lines, self._separator, layout.header_line))
+        _, self._next_line, header = next(_rows(self._lines, self._layout, layout.header_line))
         self.names: list[str] = [name.strip() for name in unmark(pa.array(header, pa.string())).to_pylist()]
 
     def __iter__(self) -> Iterator[Block]:
         while text := self._text.read(BLOCK_CHARACTERS) + self._text.readline():
             if QUOTE in text:
                 text = self._complete_last_row(text.replace(QUOTE, TRIPLED_QUOTE))
-            yield Block(text, self._next_line, self._separator)
+            yield Block(text, self._next_line, self._layout)
             self._next_line += text.count("\n")
             if "\r" in text:
                 self._next_line += text.count("\r") - text.count("\r\n")
@@ -117,7 +124,7 @@ class BlockReader:
                 added_lines.append(line)
                 yield line
 
-        for _, next_line, _ in _rows(chain(lines, following_lines()), self._separator, self._next_line):
+        for _, next_line, _ in _rows(chain(lines, following_lines()), self._layout, self._next_line):
             if next_line >= end_line:
                 break
         return text + "".join(added_lines)
@@ -136,9 +143,9 @@ def unmark(cells: pa.Array) -> pa.Array:
     return compute.replace_substring(cells, TRIPLED_QUOTE, QUOTE)
 
 
-def _rows(lines: Iterable[str], separator: str, first_line: int) -> Iterator[tuple[int, int, list[str]]]:
+def _rows(lines: Iterable[str], layout: Layout, first_line: int) -> Iterator[tuple[int, int, list[str]]]:
     """Yield the number of each row's first line, that of the line after the row, and its cells."""
-    reader = csv.reader(lines, delimiter=separator, strict=True)
+    reader = csv.reader(lines, delimiter=layout.separator, skipinitialspace=layout.is_spaced, strict=True)
     line = first_line
     try:
         for cells in reader:

@@ -37,7 +37,9 @@ class Layout(NamedTuple):
 
     separator: str
     header_line: int
-    has_title: bool = False
+    has_title: bool
+    is_spaced: bool
+    """Whether spaces follow each separator, as in "a, b", and are no part of the cells."""
 
 
 class _Row(NamedTuple):
@@ -65,9 +67,13 @@ class _Reading(NamedTuple):
         return len(even_rows) / len(self.body) if self.body else 1
 
     @property
+    def is_spaced(self) -> bool:
+        return self.width > 1 and all(cell.startswith(" ") for cell in self.header.cells[1:])
+
+    @property
     def splits_prose(self) -> bool:
         """Whether the header has commas only as a sentence does, as in "price, EUR"."""
-        return self.separator == "," and all(cell.startswith(" ") for cell in self.header.cells[1:])
+        return self.separator == "," and self.is_spaced
 
 
 def find_layout(sample: str, default_separator: str, separator: str | None, header_line: int | None) -> Layout:
@@ -98,7 +104,7 @@ def find_layout(sample: str, default_separator: str, separator: str | None, head
         best = readings.get(default_separator) or next(iter(readings.values()))
         if not separator and not header_line:
             _check_one_column(list(readings.values()))
-    return Layout(best.separator, best.header.line, has_title=bool(best.title))
+    return Layout(best.separator, best.header.line, has_title=bool(best.title), is_spaced=best.is_spaced)
 
 
 def _split(sample: str, separator: str) -> list[_Row]:

@@ -134,7 +134,15 @@ def _check_csv(file: InputFile, default_separator: str, options: TableOptions, c
     layout = find_layout(sample, default_separator, options.separator, options.header_line)
 
     blocks = BlockReader(file.text(newline=""), layout)
-    checks.check_names([name for name in blocks.names if name])
+
+    def check_header(names: list[str]) -> None:
+        try:
+            checks.check_names(names)
+        except TableError as error:
+            message = f"{error}. If the header is another line, pass --header-line"
+            raise TableError(message, f"line {layout.header_line}") from error
+
+    check_header([name for name in blocks.names if name])
     columns = [_new_column(name, layout, options) for name in blocks.names]
 
     def observe(cells: pa.RecordBatch) -> None:
@@ -162,7 +170,7 @@ def _check_csv(file: InputFile, default_separator: str, options: TableOptions, c
 
     # Spreadsheets pad rows with columns that have neither a name nor a value.
     kept = {index: column for index, column in enumerate(columns) if column.name or not column.is_empty}
-    checks.check_names([column.name for column in kept.values()])
+    check_header([column.name for column in kept.values()])
     schema = pa.schema([(column.name, column.arrow_type) for column in kept.values()])
 
     def batches() -> Iterator[pa.RecordBatch]:

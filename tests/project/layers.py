@@ -115,6 +115,7 @@ ALLOWED: Final[Mapping[str, Mapping[str, str]]] = {
         "api.writing.tables": "columns of JSON, and the stored types",
         "network.protocol.signatures": "the typed arguments and results of the Admin API",
         "sql": "the definitions, checkpoints and state of persistent queries",
+        "cli.table_checks": "measures the records of large rows",
         "console": "validates requests, and formats JSON without changing its numbers",
     },
     "pyarrow": {

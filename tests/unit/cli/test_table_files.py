@@ -87,6 +87,7 @@ ROWS = [{"item": "café", "count": 1, "shop": "north"}, {"item": "cake", "count"
         'Sales 5" wide\nExported:,2024-03-04\n\n' + CLEAN,
         "\n,,\n" + CLEAN.replace("north\n", 'north\n,,\n  \n"","",""\n,\n') + "\n,,\n",
         CLEAN.replace("\n", ",,\n"),
+        CLEAN.replace(",", ", "),
     ],
 )
 def test_a_layout_gives_the_records_of_the_clean_file(produce: Produce, text: str, separator: str) -> None:
@@ -105,6 +106,7 @@ def test_a_layout_gives_the_records_of_the_clean_file(produce: Produce, text: st
         ("name\nDoe, Jane\nRoe, Jo\n", ("--table", "tsv"), [{"name": "Doe, Jane"}, {"name": "Roe, Jo"}]),
         (",a\n0,x\n", (), [{"": 0, "a": "x"}]),
         ("a,b\n", (), []),
+        ('a, b\n1, "x, ""y"",\n z"\n2, 5" disk\n', (), [{"a": 1, "b": 'x, "y",\n z'}, {"a": 2, "b": '5" disk'}]),
         ("a,b;c\n1,2;3\n", ("--separator", ";"), [{"a,b": 1.2, "c": 3}]),
         ("a:b\n1:2\n", ("--separator", ":"), [{"a": 1, "b": 2}]),
         ("x,y\na,b\n1,2\n", ("--header-line", "2"), [{"a": 1, "b": 2}]),
@@ -230,7 +232,7 @@ REFUSALS: list[tuple[Any, tuple[str, ...], dict[str, Any], str]] = [
     ('a,b\n1,x\n2,"y\n3,z\n', (), {}, "line 3: a quote is never closed"),
     ("a,b;c\n1,2;3\n", (), {}, "line 1: .* pass --separator"),
     ("Our staff\na;b\nx;y\n", (), {}, "may be a title.* --header-line 2"),
-    ("a,a\n1,2\n", (), {}, "2 columns named 'a'"),
+    ("a,a\n1,2\n", (), {}, "line 1: it has 2 columns named 'a'"),
     (CLEAN.encode("cp1252"), (), {}, "line 2: .* --encoding"),
     (CLEAN.encode("utf-16"), (), {}, "--encoding utf-16"),
     (column_of("x", "y" * 2000), (), {"max_message_bytes": 1000}, "line 3: .* exceeds max_message_bytes.* 'a'"),

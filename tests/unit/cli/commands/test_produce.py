@@ -169,7 +169,7 @@ def test_rows_of_a_table_become_json(run: Run, orders: Path, tmp_path: Path, nam
         (b'a,b\n1,"x\n2,"y"\n', (), 1, "never closed"),
         (b'a,b\r1,"Stockh', (), 1, "never closed"),
         (b"a\n\xff\n", (), 1, "line 2: it is not UTF-8"),
-        (b"a\n1\n", ("--key-column", "b"), 1, r"'b' .* one of a\. None"),
+        (b"a\n1\n", ("--key-column", "b"), 1, r"'b' .* one of a\. .* None"),
         (b"a\n1\n", ("--delay", "1h"), 2, "a table takes only"),
         (b"a\n1\n", ("-K", ",", "--key-column", "a"), 2, "pass --table"),
     ],
