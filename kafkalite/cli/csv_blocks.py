@@ -80,10 +80,11 @@ class Block:
         return "skip" if _is_blank(row.text.split(self.layout.separator)) else "error"
 
     def _check_widths(self, width: int) -> None:
+        separator = self.layout.separator
         for line, cells in self._filled_rows():
             if len(cells) != width:
                 raise TableError(
-                    f"the header has {width} columns, but this row has {len(cells)}, split at {self.layout.separator!r}: "
+                    f"the header has {width} columns, but this row has {len(cells)}, split at {separator!r}: "
                     "give it one cell for each column, and quote cells that contain the separator. If the file was "
                     "misread, pass --separator or --header-line",
                     f"line {line}",

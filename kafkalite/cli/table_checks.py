@@ -90,7 +90,7 @@ class RowChecks:
 
     def check_sizes(self, rows: pa.RecordBatch, decode: Callable[[pa.RecordBatch], pa.RecordBatch]) -> None:
         """Check that each row fits into a record. `decode` returns the values of the few that may not."""
-        cell_sizes = [compute.binary_length(cells) for cells in rows.columns if _has_length(cells.type)]
+        cell_sizes = [compute.binary_length(cells) for cells in rows.columns if has_length(cells.type)]
         if not cell_sizes:
             return
 
@@ -149,5 +149,6 @@ def apply_unit(values: pa.Array, unit: str | None) -> pa.Array:
     return microseconds.cast(pa.timestamp("us", "UTC"))
 
 
-def _has_length(arrow_type: pa.DataType) -> bool:
+def has_length(arrow_type: pa.DataType) -> bool:
+    """Return whether a type is text or bytes."""
     return arrow_type in (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())

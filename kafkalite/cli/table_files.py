@@ -20,7 +20,7 @@ from kafkalite.cli.csv_blocks import BlockReader, limit_cells
 from kafkalite.cli.csv_columns import Column
 from kafkalite.cli.csv_layout import SAMPLE_CHARACTERS, Layout, TableError, find_layout
 from kafkalite.cli.input_files import InputError, InputFile, open_input
-from kafkalite.cli.table_checks import RowChecks, apply_unit, check_rows
+from kafkalite.cli.table_checks import RowChecks, apply_unit, check_rows, has_length
 from kafkalite.cli.table_options import TableOptions
 
 BATCH_ROWS: Final = 10_000
@@ -106,7 +106,9 @@ def _check_parquet(name: str, stream: BinaryIO, options: TableOptions, checks: R
         return with_pandas_index(pa.RecordBatchReader.from_batches(file.schema_arrow, batches), row_count)
 
     def check(rows: pa.RecordBatch) -> None:
-        checks.check_sizes(rows, decode=lambda large_rows: large_rows)
+        # Only text and bytes are measured, because other types need the conversion of `append_table`.
+        measured_names = [field.name for field in rows.schema if has_length(field.type)]
+        checks.check_sizes(rows, decode=lambda large_rows: large_rows.select(measured_names))
         if options.key_column is not None:
             checks.check_keys(rows[options.key_column])
         if options.timestamp_column is not None:

@@ -249,7 +249,12 @@ REFUSALS: list[tuple[Any, tuple[str, ...], dict[str, Any], str]] = [
     (column_of("x", ""), ("--key-column", "a"), {"cleanup_policy": "compact"}, "line 3: the key is empty"),
     (column_of("1", "x"), ("--key-column", "a"), {"key_format": "int"}, "line 3: .* key_format='int'"),
     (pa.table({"a": [int(NOW), 1709550000]}), TIMED, {}, "row 2: .* --timestamp-unit"),
-    (pa.table({"a": ["x", "y" * 2000]}), (), {"max_message_bytes": 1000}, "row 2: .* exceeds"),
+    (
+        pa.table({"a": ["x", "y" * 2000], "b": pa.array([0, 0], pa.timestamp("ns"))}),
+        (),
+        {"max_message_bytes": 1000},
+        "row 2: .* exceeds",
+    ),
 ]
 
 
