@@ -12,6 +12,7 @@ from typing import Final
 import pyarrow as pa
 from pyarrow import compute, csv
 
+from kafkalite.api.writing.tables import TIME_REWRITES
 from kafkalite.cli.csv_blocks import QUOTE, unmark
 from kafkalite.cli.csv_layout import TableError
 
@@ -25,6 +26,8 @@ _INEXACT: Final = (
     rf"{_PADDED}|^-?\d{{16}}|^[-0.,]*[1-9][.,]?(\d[.,]?){{16,}}[1-9]0*$|[eE][-+]?(30[89]|3[1-9]\d|[4-9]\d\d|\d{{4}})"
 )
 """Matches a number with more digits, or a larger exponent, than a float holds."""
+_CODE: Final = r"^\d+E\d+$"  # Programs write an exponent with a sign, or after a decimal point.
+_GROUPED: Final = r"[1-9]\d{0,2}(\.\d{3})+"
 _NANOSECONDS: Final = r"\.\d{6}0*[1-9]"
 
 
@@ -37,13 +40,13 @@ class CellType:
     """Matches all of a cell that can be converted."""
     lossy: str | None = None
     """Matches a part of a cell that would lose characters. Only a declared type accepts such a cell."""
-    rewrite: tuple[str, str] | None = None
-    """A regular expression and its replacement, which turn a cell into what Arrow parses."""
+    rewrites: tuple[tuple[str, str], ...] = ()
+    """Regular expressions and their replacements, which turn a cell into what Arrow parses."""
 
     def convert(self, texts: pa.Array) -> pa.Array:
         """Convert cells that match the pattern. Raises `ArrowInvalid` for a value such as February 30."""
-        if self.rewrite:
-            texts = compute.replace_substring_regex(texts, *self.rewrite)
+        for pattern, replacement in self.rewrites:
+            texts = compute.replace_substring_regex(texts, pattern, replacement)
         if pa.types.is_time(self.arrow):
             texts = texts.cast(pa.timestamp("us"))  # Arrow parses a time only after a date.
         return texts.cast(self.arrow)
@@ -63,16 +66,20 @@ class CellType:
         return self.lossy is not None and _any_matches(texts, self.lossy)
 
 
-_TO_MICROSECONDS: Final = (r"(\.\d{6})\d+", r"\1")
-INTEGER: Final = CellType(pa.int64(), r"[-+]?\d+", _PADDED, (r"^\+", ""))
-FLOAT: Final = CellType(pa.float64(), r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?", _INEXACT)
-DECIMAL_COMMA: Final = CellType(pa.float64(), r"[-+]?\d+(,\d+)?([eE][-+]?\d+)?", _INEXACT, (",", "."))
+INTEGER: Final = CellType(pa.int64(), r"[-+]?\d+", _PADDED, ((r"^\+", ""),))
+FLOAT: Final = CellType(pa.float64(), r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?", f"{_INEXACT}|{_CODE}")
+DECIMAL_COMMA: Final = CellType(
+    pa.float64(), rf"[-+]?(\d+|{_GROUPED})(,\d+)?([eE][-+]?\d+)?", rf"{_INEXACT}|{_CODE}|\.", ((r"\.", ""), (",", "."))
+)
 BOOLEAN: Final = CellType(pa.bool_(), r"(?i:true|false|0|1)", r"\d")
-DATE: Final = CellType(pa.date32(), rf"{_DATE}|\d{{8}}", r"\d{8}", (r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3"))
-TIME: Final = CellType(pa.time64("us"), r"\d\d:\d\d(:\d\d)?", None, ("^(.)", r"1970-01-01 \1"))
-LOCAL_TIMESTAMP: Final = CellType(pa.timestamp("us"), f"{_DATE}([T ]{_TIME})?", _NANOSECONDS, _TO_MICROSECONDS)
+DATE: Final = CellType(pa.date32(), rf"{_DATE}|\d{{8}}", r"\d{8}", ((r"^(\d{4})(\d\d)(\d\d)$", r"\1-\2-\3"),))
+TIME: Final = CellType(pa.time64("us"), r"\d\d:\d\d(:\d\d)?", None, (("^(.)", r"1970-01-01 \1"),))
+LOCAL_TIMESTAMP: Final = CellType(pa.timestamp("us"), f"{_DATE}([T ]{_TIME})?", _NANOSECONDS, TIME_REWRITES)
 ZONED_TIMESTAMP: Final = CellType(
-    pa.timestamp("us", "UTC"), rf"{_DATE}[T ]{_TIME}(Z|[-+]\d\d(:?\d\d)?)", _NANOSECONDS, _TO_MICROSECONDS
+    pa.timestamp("us", "UTC"),
+    rf"{_DATE}[T ]{_TIME}(Z| UTC| ?[-+]\d\d(:?\d\d)?)",
+    _NANOSECONDS,
+    TIME_REWRITES,
 )
 
 INFERRED: Final = (INTEGER, FLOAT, BOOLEAN, DATE, TIME, LOCAL_TIMESTAMP, ZONED_TIMESTAMP)
@@ -81,7 +88,7 @@ DECLARED: Final[dict[str, tuple[Sequence[CellType], str]]] = {
     "text": ((), "text"),
     "integer": ((INTEGER,), "an integer of 64 bits"),
     "float": ((FLOAT,), "a number such as 1234.5"),
-    "decimal-comma": ((DECIMAL_COMMA,), "a number such as 1234,5"),
+    "decimal-comma": ((DECIMAL_COMMA,), "a number such as 1234,5 or 1.234,5"),
     "boolean": ((BOOLEAN,), "true or false"),
     "date": ((DATE,), "a date such as 2024-03-04 or 20240304"),
     "time": ((TIME,), "a time such as 13:30:00"),
@@ -109,6 +116,10 @@ class Column:
     has_bare_number: bool = False
     has_decimal_comma: bool = False
     """Whether a cell has a comma that cannot be a thousands separator."""
+    has_decimal_point: bool = False
+    """The same for a point."""
+    grouped_cell: str | None = None
+    """A cell such as 1.234, whose point may be a thousands separator."""
 
     @property
     def arrow_type(self) -> pa.DataType:
@@ -129,10 +140,19 @@ class Column:
         self.has_bare_number = self.has_bare_number or _any_matches(cells, r"^ *-?\d+([.,]\d+)? *$")
         if DECIMAL_COMMA in self.types:
             self.has_decimal_comma |= _any_matches(values, r",(\d\d?|\d{4,})($|[eE])|^-?(0|\d{4,}),")
+        if FLOAT in self.types:
+            self._observe_points(values)
         if self.keeps_nanoseconds:
             self.stays_text |= _any_matches(values, _NANOSECONDS)
         if self.is_key and self.types:
             self.stays_text |= not self._keeps_text(cells, texts)
+
+    def _observe_points(self, values: pa.Array) -> None:
+        with_points = values.filter(compute.match_substring(values, "."))
+        grouped = with_points.filter(compute.match_substring_regex(with_points, f"^-?{_GROUPED}$"))
+        self.has_decimal_point |= len(grouped) < len(with_points)
+        if len(grouped):
+            self.grouped_cell = grouped[0].as_py()
 
     def _narrow(self, values: pa.Array) -> None:
         fitting = [cell_type for cell_type in self.types if cell_type.fits(values)]
@@ -162,8 +182,8 @@ def as_texts(cells: pa.Array) -> pa.Array:
     return compute.if_else(compute.equal(cells, ""), None, unmark(cells))
 
 
-def settle(columns: Sequence[Column]) -> None:
-    """Apply the rules that depend on the whole file, once the columns have observed all of it."""
+def settle(columns: Sequence[Column], separator: str) -> None:
+    """Apply the rules that depend on the whole file, once the columns have observed all of it. Raises `TableError`."""
     # A program that quotes some cells and leaves numbers bare marks text with its quotes.
     quotes_mean_text = any(column.has_bare_number for column in columns)
     for column in columns:
@@ -178,6 +198,16 @@ def settle(columns: Sequence[Column]) -> None:
     for column in inferred:
         if column.types[0] is doubtful_type:
             column.types = ()
+
+    # Semicolons are the separator of countries in which a point separates thousands.
+    floats = [column for column in inferred if column.types and column.types[0] is FLOAT]
+    if separator == ";" and not any(column.has_decimal_point for column in floats):
+        for column in floats:
+            if column.grouped_cell is not None:
+                raise TableError(
+                    f"the column {column.name!r} has {column.grouped_cell!r}, whose point may separate thousands: pass "
+                    f"--column-type {column.name}=decimal-comma if it does, or else --column-type {column.name}=float"
+                )
 
 
 def _values(texts: pa.Array) -> pa.Array:

@@ -22,6 +22,7 @@ MAX_TITLE_ROWS: Final = 20
 
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=([\t -~])"?[,;\t|]*(\r\n|\r|\n)', re.IGNORECASE)
 _NUMBER_OR_TIME: Final = re.compile(r"\s*[-+]?[0-9][-+0-9.,:/ TZ]*")
+_MISSING: Final = re.compile(r"\s*(#?n/?a|null|nan)?\s*", re.IGNORECASE)
 
 
 class TableError(Exception):
@@ -100,6 +101,8 @@ def find_layout(sample: str, default_separator: str, separator: str | None, head
         tables = [reading for reading in tables if not reading.splits_prose]
     if tables:
         best = _choose(tables)
+        if not header_line:
+            _check_header(best)
     else:
         best = readings.get(default_separator) or next(iter(readings.values()))
         if not separator and not header_line:
@@ -168,6 +171,22 @@ def _choose(tables: list[_Reading]) -> _Reading:
             f"line {best.header.line}",
         )
     return best
+
+
+def _check_header(reading: _Reading) -> None:
+    """Refuse a header that may be a title of several cells, because the next row has names above numbers."""
+    if len(reading.body) < 2:
+        return
+    header = reading.header
+    first_row, *rows = reading.body
+    has_only_names = not _has_number(first_row) and not any(map(_MISSING.fullmatch, first_row.cells))
+    is_set_apart = first_row.follows_blank or not header.cells[-1].strip()
+    if has_only_names and is_set_apart and all(map(_has_number, rows)):
+        raise TableError(
+            f"it may be a title, or the header: pass --header-line {first_row.line} to skip it, or --header-line "
+            f"{header.line} to keep it",
+            f"line {header.line}",
+        )
 
 
 def _check_one_column(readings: list[_Reading]) -> None:

@@ -114,6 +114,12 @@ def _check_parquet(name: str, stream: BinaryIO, options: TableOptions, checks: R
         if options.timestamp_column is not None:
             checks.check_timestamps(rows[options.timestamp_column])
 
+    # Unless pandas is imported, Arrow reads one of its own types, such as a period, as the internal numbers.
+    for field in file.schema_arrow:
+        type_name = (field.metadata or {}).get(b"ARROW:extension:name", b"").decode(errors="replace")
+        if type_name.startswith("pandas."):
+            raise TableError(f"the column {field.name!r} is a {type_name}: convert it first, as with astype(str)")
+
     reader = read()
     checks.check_names(reader.schema.names)
     checked_count = 0
@@ -168,7 +174,7 @@ def _check_csv(file: InputFile, default_separator: str, options: TableOptions, c
             row_count += len(cells)
             advance(file.position - position)
             position = file.position
-    csv_columns.settle(columns)
+    csv_columns.settle(columns, layout.separator)
 
     # Spreadsheets pad rows with columns that have neither a name nor a value.
     kept = {index: column for index, column in enumerate(columns) if column.name or not column.is_empty}

@@ -32,6 +32,9 @@ COMMIT_BYTES: Final = 8 * 1024 * 1024
 """The approximate limit on the rows of one commit, measured in Arrow's format."""
 MAX_GROWTH: Final = 16
 """How many times as large as in Arrow's format rows are expected to be as records, which repeat the column names."""
+TIME_REWRITES: Final = ((r"(\.\d{6})\d+", r"\1"), (" UTC$", "Z"), (" ([-+])", r"\1"))
+"""Patterns and their replacements. Arrow refuses a time with more than six decimals, or a space before its zone."""
+_COMPACT_TIME: Final = re.compile(r"20\d\d(0[1-9]|1[0-2])[0-3]\d[0-2]\d[0-5]\d")
 MIN_INTEGER_TIMESTAMP_MS: Final = 365 * 24 * 60 * 60 * 1000
 """The start of 1971. A smaller integer is almost certainly Unix seconds, or a date such as 20240304."""
 
@@ -408,6 +411,8 @@ def check_milliseconds(name: str, array: pa.Array | pa.ChunkedArray, advice: str
         number, period = extremes["min"], "in 1970 or earlier"
     elif extremes["max"] > LATEST_MS:
         number, period = extremes["max"], "after the year 9999"
+    elif all(_COMPACT_TIME.fullmatch(str(extreme)) for extreme in extremes.values()):
+        number, period = extremes["min"], "in 1976, but looks like YYYYMMDDhhmm"
     else:
         return
     raise ConfigError(f"the timestamp column {name!r} has {number}, which as milliseconds is {period}: {advice}")
@@ -430,8 +435,8 @@ def column_timestamps_ms(name: str, array: pa.Array) -> list[int]:
         return timestamps_ms
 
     if array.type in (pa.string(), pa.large_string()):
-        # Arrow refuses text with more than six decimals.
-        array = compute.replace_substring_regex(array, r"(\.\d{6})\d+", r"\1")
+        for pattern, replacement in TIME_REWRITES:
+            array = compute.replace_substring_regex(array, pattern, replacement)
 
     # Arrow casts text with a zone only to a type with a zone, and text without one only to a type without. Try both.
     may_drop_nanoseconds = pa.types.is_timestamp(array.type)

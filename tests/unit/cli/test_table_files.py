@@ -281,9 +281,9 @@ def test_a_later_failure_says_how_many_rows_were_stored(
 ) -> None:
     settle = csv_columns.settle
 
-    def change_the_file(columns: list[csv_columns.Column]) -> None:
+    def change_the_file(columns: list[csv_columns.Column], separator: str) -> None:
         (tmp_path / "a.csv").write_text("a,b\n1,2\n3,4,5\n")
-        settle(columns)
+        settle(columns, separator)
 
     monkeypatch.setattr(csv_blocks, "BLOCK_CHARACTERS", 3)
     monkeypatch.setattr(table_files.csv_columns, "settle", change_the_file)
@@ -334,3 +334,54 @@ def test_all_dialects_give_the_same_records(
         writer.writerows(rows)
 
         assert produce(text.getvalue()).rows == expected, text.getvalue()
+
+
+# Ambiguous files
+
+
+def test_a_point_that_may_separate_thousands_needs_a_type(produce: Produce) -> None:
+    content = "item;count\na;1.000\nb;12\n"
+
+    refused = produce(content)
+    grouped = produce(content + "c;1.250,5\n", "--column-type", "count=decimal-comma")
+    evident = produce(content + "c;0.5\n")
+
+    assert refused.rows == []
+    assert "count=decimal-comma" in refused.message
+    assert [row["count"] for row in grouped.rows] == [1000, 12, 1250.5]
+    assert [row["count"] for row in evident.rows] == [1, 12, 0.5]
+
+
+@pytest.mark.parametrize(("title", "line"), [("Sales report,2024,\n", 2), ("Report,Sales,March\n,,\n", 3)])
+def test_a_title_of_several_cells_needs_the_header_line(produce: Produce, title: str, line: int) -> None:
+    refused = produce(title + CLEAN)
+
+    assert refused.rows == []
+    assert f"--header-line {line}" in refused.message
+    assert produce(title + CLEAN, "--header-line", str(line)).rows == ROWS
+
+
+def test_a_code_is_no_number_with_an_exponent(produce: Produce) -> None:
+    assert [row["a"] for row in produce(column_of("1E5", "4711")).rows] == ["1E5", "4711"]
+    assert [row["a"] for row in produce(column_of("1E+05", "4711")).rows] == [100_000, 4711]
+
+
+@pytest.mark.parametrize("time", ["2024-03-04 14:30:00.1234567 +01:00", "2024-03-04 13:30:00.123 UTC"])
+def test_the_times_of_databases_are_read(produce: Produce, time: str) -> None:
+    assert produce(column_of(time), "--timestamp-column", "a").timestamps_ms == [1_709_559_000_123]
+
+
+def test_a_compact_time_is_not_taken_for_milliseconds(produce: Produce) -> None:
+    outcome = produce(column_of("202403041330"), "--timestamp-column", "a")
+
+    assert outcome.rows == []
+    assert "YYYYMMDDhhmm" in outcome.message
+
+
+def test_a_type_of_pandas_is_not_stored_as_its_internal_number(produce: Produce) -> None:
+    field = pa.field("month", pa.int64(), metadata={"ARROW:extension:name": "pandas.unregistered"})
+
+    outcome = produce(pa.table([[648]], pa.schema([field])))
+
+    assert outcome.rows == []
+    assert "'month'" in outcome.message
