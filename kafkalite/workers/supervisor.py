@@ -719,7 +719,7 @@ def _run_hooks(hooks: Sequence[Callable[[], object]]) -> None:
     for thread in threads:
         try:
             thread.start()
-        except RuntimeError:  # Python 3.12 starts no threads once the main thread has ended.
+        except RuntimeError:  # Python may start no threads once the main thread has ended.
             thread.run()
 
     for thread in threads:

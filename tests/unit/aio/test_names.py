@@ -9,7 +9,7 @@ import kafkalite
 from kafkalite import aio
 
 NOT_HERE: dict[str, set[str]] = {
-    "Store": set(),
+    "Store": {"projection"},
     "Admin": set(),
     "ConsumerGroup": {"run", "run_batches"},
     "ShareGroup": {"run"},

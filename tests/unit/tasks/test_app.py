@@ -16,7 +16,6 @@ from pathlib import Path, PurePath
 from typing import Any, Literal, assert_type
 from uuid import UUID, uuid4
 
-import numpy as np
 import pydantic
 import pytest
 
@@ -264,8 +263,6 @@ def test_a_wrong_return_value_is_reported_to_its_reader(app: Tasks, value: objec
         (Upload(FILE, {"size": math.inf}), Upload),
         (Route(length=math.inf), Route),
         ([Route(length=math.nan)], Any),
-        (np.array([1.0, math.nan]), Any),
-        (np.float32("inf"), float | None),
     ],
 )
 def test_a_number_that_json_lacks_is_not_read_as_none(app: Tasks, value: object, hint: object) -> None:
@@ -275,6 +272,19 @@ def test_a_number_that_json_lacks_is_not_read_as_none(app: Tasks, value: object,
 
     assert result.status == "SUCCESSFUL"
     with pytest.raises(DeserializationError, match=r"JSON.* (-?inf|nan)"):
+        result.get(0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "number", "hint"), [("array", [1.0, math.nan], Any), ("float32", "inf", float | None)]
+)
+def test_such_a_number_of_numpy_is_not_read_as_none(app: Tasks, kind: str, number: object, hint: object) -> None:
+    value = getattr(pytest.importorskip("numpy"), kind)(number)
+    result = declare(app, returning(value, hint)).enqueue()
+
+    app.run_due()
+
+    with pytest.raises(DeserializationError, match=r"JSON.* (inf|nan)"):
         result.get(0)
 
 

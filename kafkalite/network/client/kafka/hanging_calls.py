@@ -22,7 +22,7 @@ def returns_within(seconds: float, call: Callable[[], object]) -> bool:
     try:
         thread.start()
     except RuntimeError:
-        # Python 3.12 starts no threads while it exits. A call without a timeout is better than none.
+        # Python may start no threads while it exits. A call without a timeout is better than none.
         record_outcome()
     else:
         thread.join(seconds)
