@@ -23,6 +23,7 @@ from kafkalite.api.projection_position import Bounds, PartitionPosition, Project
 from kafkalite.api.read_model import MAX_NAME_BYTES, ReadModel, TryAgainError
 from kafkalite.api.topic import Topic
 from kafkalite.api.transaction import Transaction
+from kafkalite.backend import calls
 from kafkalite.backend.protocols import Fetched
 from kafkalite.errors import (
     ConcurrentUseError,
@@ -102,9 +103,8 @@ class Projection[K, V]:
         back, and reaches the caller. The next call starts at the same position.
 
         Args:
-            timeout: Seconds to wait for a moment at which no Kafka client has an open transaction in the topic, or for
-                a locked database. `None` waits forever. It interrupts neither your function, nor a statement, nor a
-                request to a server.
+            timeout: Seconds to wait for a moment at which no Kafka client has an open transaction in the topic, for a
+                locked database, or for a server. `None` waits forever. It does not limit applying the records.
 
         Returns:
             The number of records that this call has applied.
@@ -125,7 +125,7 @@ class Projection[K, V]:
         pauses = _pauses(MAX_RETRY_SLEEP_SECONDS)
         while True:
             try:
-                count = self._step()
+                count = self._step(deadline)
             except TryAgainError as reason:
                 if deadline.passed():
                     raise KafkaTimeoutError(
@@ -180,7 +180,7 @@ class Projection[K, V]:
                 if is_verified and _ends_of(self._cut()) == self._ends:
                     pause = next(idle_pauses)
                 else:
-                    self._step()
+                    self._step(Deadline(None))
                     is_verified = True
                     idle_pauses = _pauses(MAX_IDLE_SLEEP_SECONDS)
             except TryAgainError as reason:
@@ -200,20 +200,20 @@ class Projection[K, V]:
 
     # Only the steps are guarded, so that a signal handler's `close()` takes effect between two of them.
     @lifecycle.call
-    def _step(self) -> int:
+    def _step(self, deadline: Deadline) -> int:
         """Move the database to a new cut, and return the number of applied records. Raises `TryAgainError`."""
         with self._lock:
             if self._is_busy:
                 raise ConcurrentUseError(f"projection {self.name!r} was called while it applies records: call it later")
             try:
                 self._is_busy = True
-                return self._move_to_cut()
+                return self._move_to_cut(deadline)
             finally:
                 self._is_busy = False
 
-    def _move_to_cut(self) -> int:
+    def _move_to_cut(self, deadline: Deadline) -> int:
         stored = self._database.position()
-        bounds = self._cut()
+        bounds = calls.within(deadline, self._cut)
         position = self._decode(stored, bounds)
         self._ends = position.ends
 

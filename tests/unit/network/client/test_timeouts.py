@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import inspect
 import socket
+import sqlite3
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -164,6 +165,16 @@ async def store_flushes(scene: Scene) -> None:
     await scene.switch()
 
 
+async def projection_catches_up(scene: Scene) -> None:
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        projection = scene.store.projection(scene.name, scene.topic, database, lambda *_: None)
+        await scene.switch()
+        with pytest.raises(KafkaTimeoutError):
+            projection.catch_up(timeout=TIMEOUT)
+        await scene.switch()
+        assert projection.catch_up(timeout=PATIENCE) == 1
+
+
 async def transaction_commits(scene: Scene) -> None:
     """The poll after it has to learn the outcome. Either the record is copied, or it is delivered again."""
     out = await done(scene.store.topic(f"{scene.name}-out"))
@@ -205,6 +216,7 @@ ROWS: list[tuple[str, Row]] = [
     *((f"Delivery.{method}", partial(producer_waits, method)) for method in ("result", "exception")),
     *((f"TaskResult.{method}", partial(result_waits, method)) for method in ("get", "aget")),
     ("Producer.flush", partial(producer_waits, "flush")),
+    ("Projection.catch_up", projection_catches_up),
     ("Store.flush", store_flushes),
     ("Transaction.commit", transaction_commits),
 ]
