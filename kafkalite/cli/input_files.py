@@ -1,8 +1,5 @@
 """Opens the files that commands read: unpacks them by their suffix, and decodes them.
 
-    with open_input("orders.csv.gz", "cp1252") as file:
-        for line in file.text(): ...
-
 Nothing is guessed. A file that is evidently something else, such as a workbook, is refused by what it is. Data is
 passed on as it arrives, so the lines of a pipe are not delayed.
 """

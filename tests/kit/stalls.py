@@ -6,7 +6,6 @@ from typing import NoReturn
 from unittest.mock import patch
 
 from kafkalite.errors import KafkaTimeoutError, OutcomeUnknownError
-from kafkalite.network.client.connection import Retries
 from kafkalite.storage.flush import Flusher
 from kafkalite.system.clock import Deadline
 
@@ -28,6 +27,7 @@ def stalled_flushes() -> Iterator[None]:
 @contextlib.contextmanager
 def no_retries() -> Iterator[None]:
     """In this block a call to a kafkalite server times out after its first failed attempt."""
+    from kafkalite.network.client.connection import Retries  # The library's tests run without that package too.
 
     def time_out(retries: Retries) -> NoReturn:
         raise KafkaTimeoutError(f"the deadline has passed: {retries.error}")

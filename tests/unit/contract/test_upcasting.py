@@ -6,7 +6,7 @@ import kafkalite
 from kafkalite import Store
 from kafkalite.errors import QueryError
 from tests.unit.contract.kit import only
-from tests.unit.formats.serde.test_upcasting import NEWER, OLD, Deposited, Unknown, Withdrawn, rename_sum
+from tests.unit.formats.serde.upcasting_kit import NEWER, OLD, Deposited, Unknown, Withdrawn, rename_sum
 
 EVENT = kafkalite.json(Deposited | Withdrawn, upcast=rename_sum, unknown=Unknown)
 EXPECTED = [Deposited(5), Unknown("Frozen", {"days": 3})]

@@ -1,9 +1,8 @@
 """`upcast=`, `unknown=` and the advice for a missing field, with each library and each kind of union."""
 
 import pickle
-from dataclasses import dataclass
 from decimal import Decimal
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pydantic
@@ -12,32 +11,10 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError
 from kafkalite.formats.serde import resolve, resolve_key
-from tests.unit.formats.serde.test_evolution import LIBRARIES, Define, model, struct
+from tests.unit.formats.serde.libraries_kit import LIBRARIES, Define, model, struct
+from tests.unit.formats.serde.upcasting_kit import NEWER, OLD, Deposited, Unknown, Withdrawn, rename_sum
 
 each_library = pytest.mark.parametrize("define", LIBRARIES.values(), ids=LIBRARIES)
-OLD = b'{"type":"Deposited","sum":5}'
-NEWER = b'{"type":"Frozen","days":3}'
-
-
-@dataclass
-class Deposited:
-    amount: int
-
-
-@dataclass
-class Withdrawn:
-    amount: int
-
-
-class Unknown(NamedTuple):
-    name: str
-    fields: dict[str, Any]
-
-
-def rename_sum(event: dict[str, Any]) -> dict[str, Any]:
-    if "sum" in event:
-        event["amount"] = event.pop("sum")
-    return event
 
 
 def serde_of(tp: Any = Deposited | Withdrawn, **options: Any) -> Any:

@@ -28,6 +28,7 @@ from kafkalite.system import disk, lifecycle
 from tests.conftest import OpenStore
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
+from tests.kit.stalls import stalled_flushes
 from tests.unit.storage.kit import LOG, frames_of, where
 
 pytestmark = pytest.mark.store("file", "directory")
@@ -142,8 +143,6 @@ def test_a_lookup_holds_the_lock_and_uses_the_current_begin(store: Store, lookup
 
 
 def test_unpublished_records_are_hidden_or_flushed(topic: Any) -> None:
-    from tests.kit.stalls import stalled_flushes  # It needs the network package.
-
     with stalled_flushes():
         with pytest.raises(errors.OutcomeUnknownError):
             topic.append(b"d", key=b"k")
@@ -157,8 +156,6 @@ def test_unpublished_records_are_hidden_or_flushed(topic: Any) -> None:
 def test_a_lookup_publishes_an_abandoned_commit(
     store: Store, topic: Any, lookup: Lookup, manual_clock: ManualClock
 ) -> None:
-    from tests.kit.stalls import stalled_flushes
-
     with (
         stalled_flushes(),
         mock.patch.object(engine_of(store), "_publish_is_due", new=True),
