@@ -69,6 +69,7 @@ def test_it_follows_until_it_is_stopped(
         shop.topic("later").append(b"2")
         shop.topic("late").append(b"3")
         assert next(reader).value == b"3"
+        until(lambda: "later" in copy.topics(), "the new topic is copied")
     assert [record.value for record in copied()] == [b"1", b"3"]
     assert copy.topics() == ["kafkalite-mirror", "late", "later"]
 
