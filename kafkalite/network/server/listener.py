@@ -26,6 +26,8 @@ CHECK_SECONDS: Final = 1.0
 """Seconds between two checks for silent peers and deleted users. Also the pause after a failure to accept a client."""
 SHUTDOWN_SECONDS: Final = 5.0
 """How long `close` waits for in-flight requests."""
+FAILOVER_SECONDS: Final = 0.5
+"""How long `close` waits for a replica's clients to read their responses. Nobody may be able to write meanwhile."""
 LOGIN_CONNECTIONS: Final = 16
 """Additional connections for peers that are logging in. Their usernames decide whether they may replace another one."""
 
@@ -33,6 +35,12 @@ LOGIN_CONNECTIONS: Final = 16
 class _Accepted(NamedTuple):
     socket: socket.socket
     host: str
+
+
+def _interrupt_handshake(peer: _Accepted) -> None:
+    """End a connection that has no transport yet: it is still connecting, or in its TLS handshake."""
+    with contextlib.suppress(OSError):
+        peer.socket.shutdown(socket.SHUT_RDWR)
 
 
 class SocketListener:
@@ -70,18 +78,30 @@ class SocketListener:
         """How late the event loop is with its periodic task. Any thread may read this."""
         return max(0.0, self._loop.time() - self._check_due)
 
-    async def close(self) -> None:
+    async def close(self, *, is_replica: bool = False) -> None:
         """Stop accepting clients, finish the requests that have arrived, and close all connections."""
         self.is_closed = True
         self._loop.remove_reader(self._socket)
         self._socket.close()
         for stream in self._streams.values():
             stream.end()
-        if self._streams:
-            await asyncio.wait(self._streams, timeout=SHUTDOWN_SECONDS)
+        for stream, peer in self._peers.items():
+            if not hasattr(stream, "transport"):
+                _interrupt_handshake(peer)
+
+        deadline = self._loop.time() + SHUTDOWN_SECONDS
+        while self._streams and self._loop.time() < deadline:
+            await asyncio.wait(self._streams, timeout=min(FAILOVER_SECONDS, deadline - self._loop.time()))
+            if is_replica:
+                self._drop_slow_readers()
         for task in self._streams:
             task.cancel()
         self._checker.cancel()
+
+    def _drop_slow_readers(self) -> None:
+        for stream in self._streams.values():
+            if hasattr(stream, "transport") and stream.is_transferring():
+                stream.drop("it has not read its responses, and the server is closing")
 
     def disconnect(self, reason: str) -> None:
         """Close all connections at once, without responding to their requests."""
@@ -197,9 +217,8 @@ class SocketListener:
         peer = self._peers.pop(stream)
         if hasattr(stream, "transport"):
             stream.drop(f"the server is at its limit of {self._max_connections} connections")
-        else:  # it is still connecting, or in its TLS handshake
-            with contextlib.suppress(OSError):
-                peer.socket.shutdown(socket.SHUT_RDWR)
+        else:
+            _interrupt_handshake(peer)
 
     async def _serve(self, accepted: socket.socket, stream: RequestStream) -> None:
         context = None if self._tls is None else self._tls()

@@ -240,10 +240,15 @@ class RequestStream(asyncio.BufferedProtocol):
     async def close(self) -> None:
         """Return when the peer has received all responses, or has disconnected."""
         if not self.transport.is_closing():  # after a second `close`, asyncio's TLS transport cannot be aborted
+            self.transport.set_write_buffer_limits(high=1, low=0)  # so that `resume_writing` reports an empty buffer
             self.transport.close()
         if self.on_close is not None:
             self.on_close()
         while not self._is_lost:
+            if self._under_tls is not None and not self.transport.get_write_buffer_size():
+                # asyncio would wait for the peer's own close_notify, which TLS does not require (RFC 8446, 6.1). An
+                # idle client sends none. The socket's transport still sends what it has.
+                self._under_tls.close()
             await self._change()
 
     @contextlib.contextmanager

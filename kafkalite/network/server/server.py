@@ -233,7 +233,7 @@ class Server:
             self._on_start(self._broker, self._listener)  # in the event loop, before it accepts a client
             started.set_result(None)
             await self._ending.wait()
-            await self._listener.close()
+            await self._listener.close(is_replica=self._cluster is not None)
         finally:
             self._broker.close()
 

@@ -1,8 +1,10 @@
 """TLS: the certificates and keys that the server accepts, and its errors for the others."""
 
+import asyncio
 import gc
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import Mock
@@ -12,9 +14,11 @@ import pytest
 import kafkalite
 from kafkalite.errors import ConfigError
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
+from kafkalite.network.server import listener
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.security.authentication import Authentication
 from kafkalite.network.server.security.tls import server_context
+from kafkalite.network.server.server import Server
 from tests.kit.manual_clock import until
 from tests.kit.wire_client import SIZE, WireClient
 from tests.unit.network.server.security.kit import CA, issue
@@ -22,6 +26,7 @@ from tests.unit.network.server.security.kit import CA, issue
 __all__ = ["issue"]  # fixtures
 
 START = datetime(2000, 1, 1, tzinfo=UTC)
+UNREAD_BYTES = 16 << 20
 
 
 def test_certificate_and_key_may_share_a_file(issue: Callable[..., Path]) -> None:
@@ -94,3 +99,69 @@ def test_the_addresses_of_a_client_outlast_its_connection(issue: Callable[..., P
 
         assert call.client_host == "/127.0.0.1"
         assert call.address == ("127.0.0.1", server.port)
+
+
+def secured(server: Server) -> WireClient:
+    context = ssl.create_default_context()
+    CA.configure_trust(context)
+    client = WireClient(server.host, server.port)
+    client.socket = context.wrap_socket(client.socket, server_hostname="localhost")
+    return client
+
+
+@pytest.fixture
+def patient_server(issue: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    """A server whose `close` does not give up on a client."""
+    monkeypatch.setattr(listener, "SHUTDOWN_SECONDS", 3600.0)
+    monkeypatch.setattr(listener, "TRANSFER_SECONDS", 3600.0)
+    monkeypatch.setattr(asyncio.constants, "SSL_SHUTDOWN_TIMEOUT", 3600.0)
+    with kafkalite.connect(":memory:") as store, kafkalite.serve(store, port=0, tls_cert=issue("both.pem")) as server:
+        yield server
+
+
+def with_unread_response(server: Server, size: int) -> WireClient:
+    """Return a client that has yet to read a response of this size, which is more than the sockets can hold."""
+    client = secured(server)
+    client.call(METADATA, MetadataRequest(topics=None))
+    (stream,) = server._listener._streams.values()
+    server._loop.call_soon_threadsafe(stream.transport.write, bytes(size))
+    until(stream.is_transferring)
+    return client
+
+
+@pytest.mark.real_time
+def test_closing_waits_for_no_idle_client(patient_server: Server) -> None:
+    with WireClient(patient_server.host, patient_server.port), secured(patient_server) as idle:
+        idle.call(METADATA, MetadataRequest(topics=None))
+
+        patient_server.close()
+
+        assert idle.socket.recv(1) == b""
+
+
+@pytest.mark.real_time
+def test_closing_sends_all_responses_first(patient_server: Server) -> None:
+    with ThreadPoolExecutor() as threads, with_unread_response(patient_server, UNREAD_BYTES) as client:
+        (stream,) = patient_server._listener._streams.values()
+        patient_server._loop.call_soon_threadsafe(stream.transport.write, b"last")  # TLS holds this back.
+        closing = threads.submit(patient_server.close)
+        until(stream.transport.is_closing)
+
+        received = client.receive_bytes(UNREAD_BYTES + 4)
+        closing.result()
+
+        assert received.endswith(b"last")
+
+
+@pytest.mark.real_time
+def test_a_replica_does_not_wait_for_a_client_that_reads_nothing(
+    patient_server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listener, "FAILOVER_SECONDS", 0.01)
+    patient_server._cluster = Mock()
+
+    with with_unread_response(patient_server, UNREAD_BYTES) as client:
+        patient_server.close()
+
+        with pytest.raises(OSError):
+            client.receive_bytes(UNREAD_BYTES)
