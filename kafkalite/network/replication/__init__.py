@@ -17,6 +17,7 @@ Modules:
     record         the leadership record
     etcd           a client of etcd
     etcd_process   runs a local etcd
+    etcd_history   compacts an external etcd, or warns before it is full
 
     watchdog       verifies that a replica can write
     scrubber       verifies a replica's journal

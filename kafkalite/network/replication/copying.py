@@ -219,10 +219,7 @@ def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
     withdraw(old)
 
     disk.rename(new, path)
-    # What does not belong to the store, such as lost+found or a user's file, stays in the directory.
-    other_entries = [entry for entry in old.glob("*") if not own_files.is_store_name(entry.name)]
-    for entry in other_entries:
-        entry.rename(path / entry.name)
+    own_files.move_other_entries(old, path)
     disk.flush_directory(path.parent)
 
     if keeps_old:

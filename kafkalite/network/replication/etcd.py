@@ -9,8 +9,9 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
@@ -21,9 +22,23 @@ TIMEOUT: Final = 1.0
 DEFAULT_PORT: Final = 2379
 PREFIX: Final = "kafkalite"
 
+# Parts of etcd's error messages. Its own client also recognizes errors by their text, because they share their codes.
+AUTHENTICATION_IS_OFF: Final = "authentication is not enabled"
+NEEDS_LOGIN: Final = ("invalid auth token", "user name is empty", "revision of auth store is old")
+"""The token has expired, authentication was turned on or off, or users or roles have changed."""
+NO_SPACE: Final = "database space exceeded"
+NO_SPACE_REMEDY: Final = (
+    "run `etcdctl compaction`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`, and start etcd with "
+    "--auto-compaction-retention=1h"
+)
+
 
 class EtcdUnavailableError(Exception):
-    """No member of etcd answered. The request may still take effect."""
+    """No member of etcd answered, or accepted the request. It may still take effect."""
+
+
+class _RefusedError(Exception):
+    """A member has responded with an error."""
 
 
 class VersionedValue(NamedTuple):
@@ -31,6 +46,74 @@ class VersionedValue(NamedTuple):
 
     value: Any
     revision: int
+
+
+class _Connection:
+    """A connection to one member of etcd. With a `user`, it logs in whenever etcd asks for that."""
+
+    def __init__(self, url: SplitResult, tls: TlsProvider | None, user: tuple[str, str] | None) -> None:
+        host = url.hostname or ""
+        port = url.port or DEFAULT_PORT
+        self._http = http.client.HTTPConnection(host, port, timeout=TIMEOUT)
+        if url.scheme == "https":
+            context = None if tls is None else tls()
+            self._http = http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
+        self._user = user
+        self._headers: dict[str, str] | None = None
+        """The headers that authenticate a request; None before the first login."""
+
+    def call(self, path: str, request: object) -> Any:
+        """Send a request. If etcd refuses the token, it has done nothing, so the request is repeated with a new one."""
+        if self._headers is None:
+            self._log_in()
+        try:
+            return self._post(path, request)
+        except _RefusedError as error:
+            if self._user is None or not any(text in str(error) for text in NEEDS_LOGIN):
+                raise
+        self._log_in()
+        return self._post(path, request)
+
+    def metrics(self) -> dict[str, float]:
+        """Return the member's Prometheus metrics that have no labels."""
+        self._http.request("GET", "/metrics")
+        samples = re.findall(r"^(\w+) (\S+)$", self._read_response(), re.MULTILINE)
+        return {name: float(value) for name, value in samples}
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._http.close()
+
+    def _log_in(self) -> None:
+        """Get a token, unless there is no user, or etcd's authentication is off."""
+        self._headers = {}
+        if self._user is None:
+            return
+
+        name, password = self._user
+        try:
+            answer = self._post("auth/authenticate", {"name": name, "password": password})
+        except _RefusedError as error:
+            if AUTHENTICATION_IS_OFF not in str(error):
+                raise
+        else:
+            self._headers = {"Authorization": answer["token"]}
+
+    def _post(self, path: str, request: object) -> Any:
+        self._http.request("POST", f"/v3/{path}", json.dumps(request), self._headers or {})
+        return json.loads(self._read_response())
+
+    def _read_response(self) -> str:
+        response = self._http.getresponse()
+        text = response.read().decode(errors="replace")
+        if response.status == http.client.OK:
+            return text
+
+        with contextlib.suppress(ValueError, LookupError, TypeError):  # The response may be a proxy's.
+            text = str(json.loads(text)["message"])
+        if NO_SPACE in text:
+            raise _RefusedError(f"{NO_SPACE}: {NO_SPACE_REMEDY}")
+        raise _RefusedError(text[:200])
 
 
 class Etcd:
@@ -44,11 +127,12 @@ class Etcd:
         self, urls: Sequence[str], tls: TlsProvider | None = None, user: tuple[str, str] | None = None
     ) -> None:
         self._urls = list(map(parse_url, urls))
-        self._prefix = self._urls[0].path.strip("/") or PREFIX
+        self.prefix = self._urls[0].path.strip("/") or PREFIX
+        """This store's keys begin with this, and a slash."""
         self._tls = tls
         self._user = user
-        self._connections: dict[int, tuple[http.client.HTTPConnection, dict[str, str]]] = {}
-        """Each connection, with its authentication headers."""
+        self._connections: dict[int, _Connection] = {}
+        """By index in `_urls`."""
         self._last = 0
         """The member that answered last: it is tried first."""
 
@@ -82,26 +166,35 @@ class Etcd:
         return current.value == value, current
 
     def _key(self, name: str) -> str:
-        return _base64(f"{self._prefix}/{name}")
+        return _base64(f"{self.prefix}/{name}")
 
     def call(self, path: str, request: object) -> Any:
         """Return the response of the first member that responds; raise `EtcdUnavailableError` if none does."""
-        reason: object = None
+        return self._ask_any_member(lambda connection: connection.call(path, request))
+
+    def metrics(self) -> dict[str, float]:
+        """Return the metrics of one member, by name. Raises as `call` does."""
+        return self._ask_any_member(_Connection.metrics)
+
+    def _ask_any_member[T](self, ask: Callable[[_Connection], T]) -> T:
+        refusal = failure = ""
         for number in range(len(self._urls)):
             index = (self._last + number) % len(self._urls)
             try:
                 if index not in self._connections:
-                    self._connect(index)
-                answer = _post(*self._connections[index], path, request)
-                self._last = index
+                    self._connections[index] = _Connection(self._urls[index], self._tls, self._user)
+                answer = ask(self._connections[index])
+            except _RefusedError as error:
+                refusal = f"etcd refused a request: {error}"
             except (OSError, http.client.HTTPException, LookupError, ValueError) as error:
-                reason = error
-                if index in self._connections:
-                    connection, _ = self._connections.pop(index)
-                    connection.close()
+                failure = f"etcd did not answer: {error}"
             else:
+                self._last = index
                 return answer
-        raise EtcdUnavailableError(f"etcd did not answer: {reason}")
+
+            if index in self._connections:
+                self._connections.pop(index).close()
+        raise EtcdUnavailableError(refusal or failure)
 
     def move(self, urls: Sequence[str]) -> None:
         """Reach the same etcd at these URLs from now on."""
@@ -112,25 +205,8 @@ class Etcd:
     def close(self) -> None:
         """Close all connections."""
         while self._connections:
-            _, (connection, _) = self._connections.popitem()
+            _, connection = self._connections.popitem()
             connection.close()
-
-    def _connect(self, index: int) -> None:
-        """Add a connection to the member at `_urls[index]`, and log in if there is a user."""
-        url = self._urls[index]
-        host = url.hostname or ""
-        port = url.port or DEFAULT_PORT
-        connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT)
-        if url.scheme == "https":
-            context = None if self._tls is None else self._tls()
-            connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
-
-        # It is stored before the login, so that `call` closes it if that fails.
-        self._connections[index] = connection, {}
-        if self._user is not None:
-            name, password = self._user
-            answer = _post(connection, {}, "auth/authenticate", {"name": name, "password": password})
-            self._connections[index] = connection, {"Authorization": answer["token"]}
 
 
 def parse_url(url: str) -> SplitResult:
@@ -153,6 +229,7 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
 
     def load() -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=ca)
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # etcdctl accepts a CA without `keyUsage`, as OpenSSL makes it
         if certificate:
             context.load_cert_chain(certificate, key)
         return context
@@ -175,15 +252,6 @@ def existing_etcd(urls: Sequence[str]) -> Etcd:
 def _without_pem_text(path: str | None) -> str | None:
     """Return a variable's value for an error message. It may hold a private key in place of a path."""
     return None if path is None else path.partition("-----")[0]
-
-
-def _post(connection: http.client.HTTPConnection, headers: dict[str, str], path: str, request: object) -> Any:
-    connection.request("POST", f"/v3/{path}", json.dumps(request), headers)
-    response = connection.getresponse()
-    data = response.read()
-    if response.status != http.client.OK:
-        raise ConnectionError(data[:200].decode(errors="replace"))
-    return json.loads(data)
 
 
 def _base64(text: str) -> str:

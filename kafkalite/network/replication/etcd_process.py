@@ -132,9 +132,11 @@ class EtcdProcess:
         """Run etcd until it exits, and return its exit status."""
         peers = ",".join(f"{member.name}={member.etcd_peer}" for member in self._members.values())
         command = [*self._command, "--initial-cluster", peers, "--initial-cluster-state", state]
+        # etcd would reach its peers through HTTPS_PROXY, but the hosts connect to each other directly.
+        environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
         with self.log_path.open("ab") as output:
             self._process = subprocess.Popen(  # noqa: S603  (its arguments are the user's own)
-                command, stdout=output, stderr=output, start_new_session=True
+                command, stdout=output, stderr=output, env=environment, start_new_session=True
             )
             if self._ending.is_set():  # `close` may have run before there was a process to stop.
                 self._process.kill()

@@ -44,6 +44,7 @@ from kafkalite.network.replication.connection import (
     json_body,
 )
 from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError, existing_etcd
+from kafkalite.network.replication.etcd_history import EtcdHistory
 from kafkalite.network.replication.etcd_process import EtcdProcess, own_etcd
 from kafkalite.network.replication.in_sync import LeaderWatch
 from kafkalite.network.replication.leader import IDLE_TIMEOUT
@@ -208,23 +209,22 @@ class Host:
         """Run until `stop`. Raise `ConfigError` if this host cannot participate, or its store must not be replaced."""
         self._listening().close()  # fail early, before anything is started
 
-        if self._urls:
-            etcd = existing_etcd(self._urls)
-        else:
-            directory = place_at(self.path, is_directory=True).etcd
-            self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
-            etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
+        with contextlib.ExitStack() as stack:
+            if self._urls:
+                etcd = existing_etcd(self._urls)
+                stack.callback(EtcdHistory(existing_etcd(self._urls)).close)
+            else:
+                directory = place_at(self.path, is_directory=True).etcd
+                self._own_etcd = EtcdProcess(directory, self.name, self.members, _is_new)
+                stack.callback(self._own_etcd.close)
+                etcd = own_etcd(sorted(self.members.values(), key=lambda member: member.name != self.name))
+            stack.callback(etcd.close)
 
-        try:
             with self._serving_status(WAITS_FOR_ETCD):
                 self._record(etcd)
             while not self._ending.is_set():
                 if self._run_store(etcd) and not self._ending.is_set():
                     self._receive_copy(etcd)
-        finally:
-            etcd.close()
-            if self._own_etcd is not None:
-                self._own_etcd.close()
 
     def _run_store(self, etcd: Etcd) -> bool:
         """Run with this host's store; return whether it needs a copy of the leader's instead."""

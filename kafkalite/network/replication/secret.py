@@ -57,6 +57,7 @@ def _load_contexts(path: Path) -> _Contexts:
     accepting = server_context(path)
     accepting.load_verify_locations(path)
     accepting.verify_mode = ssl.CERT_REQUIRED
+    accepting.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the same rules as `connecting` and etcd
 
     connecting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     connecting.check_hostname = False  # only the hosts have the key

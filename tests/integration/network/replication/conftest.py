@@ -1,6 +1,5 @@
 """An etcd, and three hosts that use it."""
 
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,24 +7,13 @@ import pytest
 
 import kafkalite
 from kafkalite.network.replication import node as node_module
-from tests.integration.network.replication.kit import Hosts
-from tests.kit.ports import reserve_port
+from tests.integration.network.replication.kit import Hosts, running_etcd
 
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[str]:
-    port = reserve_port(2)
-    client = f"http://127.0.0.1:{port}"
-    peer = f"http://127.0.0.1:{port + 1}"
-    command = [
-        "etcd", "--name", "only", "--data-dir", str(tmp_path / "etcd"), "--log-level", "error", "--listen-client-urls",
-        client, "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-        "--initial-cluster", f"only={peer}",
-    ]  # fmt: skip
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    yield client
-    process.kill()
-    process.wait()
+    with running_etcd(tmp_path) as url:
+        yield url
 
 
 @pytest.fixture

@@ -1,7 +1,10 @@
 """Hosts of a cluster in one process, with one etcd."""
 
+import base64
 import contextlib
+import subprocess
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,13 +13,14 @@ import kafkalite
 from kafkalite.errors import KafkaliteError
 from kafkalite.network.protocol.apis.create_topics import CREATE_TOPICS, CreatableTopic, CreateTopicsRequest
 from kafkalite.network.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
+from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError
 from kafkalite.network.replication.host import Host
 from kafkalite.network.replication.member import parse_peers
 from kafkalite.network.replication.node import ReplicationNode
 from kafkalite.network.replication.secret import Secret
 from kafkalite.network.replication.status import request_cluster_status, request_status, summarize
 from tests.kit.manual_clock import until
-from tests.kit.ports import reserve_host_ports
+from tests.kit.ports import reserve_host_ports, reserve_port
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import produce, sent
 
@@ -25,6 +29,50 @@ NOT_ENOUGH_REPLICAS = 19
 NOT_CONTROLLER = 41
 
 needs_etcd = pytest.mark.needs("etcd")
+
+
+@contextlib.contextmanager
+def running_etcd(directory: Path, *options: str, scheme: str = "http") -> Iterator[str]:
+    """Start an etcd of one member, and yield its URL. It may not answer yet."""
+    port = reserve_port(2)
+    client = f"{scheme}://127.0.0.1:{port}"
+    peer = f"http://127.0.0.1:{port + 1}"
+    command = [
+        "etcd", "--name", "only", "--data-dir", str(directory / "etcd"), "--log-level", "error", "--listen-client-urls",
+        client, "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+        "--initial-cluster", f"only={peer}", *options,
+    ]  # fmt: skip
+    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        yield client
+    finally:
+        process.kill()
+        process.wait()
+
+
+def wait_for_etcd(client: Etcd) -> None:
+    def answers() -> bool:
+        with contextlib.suppress(EtcdUnavailableError):
+            return bool(client.get("x"))
+        return False
+
+    until(answers)
+
+
+def enable_authentication(client: Etcd, prefix: str = "shop") -> None:
+    """Add the users `root` and `host`, whose passwords are their names. `host` may use only the keys under `prefix`."""
+    for name in ("root", "host"):
+        client.call("auth/user/add", {"name": name, "password": name})
+        client.call("auth/role/add", {"name": name})
+        client.call("auth/user/grant", {"user": name, "role": name})
+    permission = {"permType": "READWRITE", "key": encoded(f"{prefix}/"), "range_end": encoded(f"{prefix}0")}
+    client.call("auth/role/grant", {"name": "host", "perm": permission})
+    client.call("auth/enable", {})
+
+
+def encoded(text: str) -> str:
+    """Return a key or a value as etcd's JSON gateway takes it."""
+    return base64.b64encode(text.encode()).decode()
 
 
 def create_topic(client: WireClient, name: str) -> None:

@@ -73,6 +73,25 @@ def test_a_host_reaches_etcd_at_the_new_addresses_of_replaced_hosts(
         until(reads_record)
 
 
+@pytest.mark.needs("etcd", "openssl")
+@pytest.mark.full
+def test_the_members_ignore_a_proxy_in_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """etcd exempts loopback addresses and "localhost" from the proxy, but not that name in capitals."""
+    for name in ("NO_PROXY", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+    for name in ("HTTPS_PROXY", "https_proxy"):
+        monkeypatch.setenv(name, f"http://127.0.0.1:{reserve_host_ports()}")  # It refuses every connection.
+    make_secret(str(tmp_path / "cluster.pem"), ["localhost", "127.0.0.1"])
+    secret = Secret(tmp_path / "cluster.pem")
+    members = {name: ClusterMember(name, "LOCALHOST", reserve_host_ports(), secret) for name in "abc"}
+
+    with contextlib.ExitStack() as stack:
+        for name in members:
+            stack.callback(EtcdProcess(tmp_path / name, name, members, lambda _: True).close)
+
+        until(lambda: all(map(is_member, members.values())))
+
+
 @needs_etcd
 @pytest.mark.full
 def test_an_etcd_that_a_killed_process_left_behind_is_replaced_when_it_ends(

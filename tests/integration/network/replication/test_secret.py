@@ -1,5 +1,6 @@
 """Hosts that authenticate each other with a secret, and what they refuse without one."""
 
+import asyncio
 import contextlib
 import gc
 import select
@@ -20,7 +21,8 @@ from kafkalite.network.replication.etcd import EtcdUnavailableError, existing_et
 from kafkalite.network.replication.host import Host
 from kafkalite.network.replication.secret import Secret, make_secret
 from kafkalite.network.replication.status import request_cluster_status
-from tests.integration.network.replication.kit import Hosts, create_topic, needs_etcd
+from kafkalite.network.server import listener
+from tests.integration.network.replication.kit import Hosts, create_topic, needs_etcd, wait_for_etcd
 from tests.kit.manual_clock import until
 from tests.kit.ports import reserve_host_ports
 from tests.kit.wire_client import WireClient
@@ -70,6 +72,37 @@ def test_hosts_with_a_secret_answer_nobody_without_it(hosts: Hosts, tmp_path: Pa
     with kafkalite.connect(tmp_path / "c") as copy:
         until(lambda: copy.topics() == ["t"] and copy.topic("t").end_offsets() == {0: 1})
         assert copy.check().ok
+
+
+@needs_etcd
+@pytest.mark.full
+def test_idle_clients_do_not_delay_a_failover(hosts: Hosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener, "SHUTDOWN_SECONDS", 3600.0)
+    monkeypatch.setattr(listener, "TRANSFER_SECONDS", 3600.0)
+    monkeypatch.setattr(asyncio.constants, "SSL_SHUTDOWN_TIMEOUT", 3600.0)
+    hosts.start("abc")
+    until(lambda: not hosts.problems())
+    context = ssl.create_default_context(cafile=tmp_path / "cluster-certificate.pem")
+
+    def connected(name: str) -> WireClient:
+        client = hosts.client(name)
+        client.socket = context.wrap_socket(client.socket, server_hostname="127.0.0.1")
+        return client
+
+    def has_appended(name: str) -> bool:
+        with contextlib.suppress(OSError), connected(name) as client:
+            return not produce(client, "t", sent(b"after")).error_code
+        return False
+
+    with contextlib.ExitStack() as idle_clients:
+        create_topic(idle_clients.enter_context(connected("a")), "t")
+        for name in "bc":
+            idle_clients.enter_context(hosts.client(name))  # It never starts its handshake.
+            idle_clients.enter_context(connected(name))
+
+        hosts.stop("a")
+
+        until(lambda: any(map(has_appended, "bc")))
 
 
 @pytest.mark.parametrize("stranger", ["without TLS", "with another key", "with another key, and our certificate"])
@@ -124,14 +157,8 @@ def test_a_host_that_others_reach_needs_a_secret_and_a_user(tmp_path: Path, secr
 def test_etcd_asks_for_a_password(etcd: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ETCDCTL_USER", raising=False)
     with contextlib.closing(existing_etcd([etcd])) as client:
-
-        def is_up() -> bool:
-            with contextlib.suppress(EtcdUnavailableError):
-                client.put("x", 1)
-                return True
-            return False
-
-        until(is_up)
+        wait_for_etcd(client)
+        client.put("x", 1)
         client.call("auth/user/add", {"name": "root", "password": "Zebra: 7"})
         client.call("auth/role/add", {"name": "root"})
         client.call("auth/user/grant", {"user": "root", "role": "root"})
