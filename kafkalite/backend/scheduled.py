@@ -84,5 +84,9 @@ def due_of_id(schedule_id: bytes) -> int:
 
 def new_id(due_ms: int) -> bytes:
     """Return a schedule id with 80 random bits."""
-    number = int.from_bytes(disk.random_bytes(_NUMBER_SIZE))
+    return id_from(due_ms, int.from_bytes(disk.random_bytes(_NUMBER_SIZE)))
+
+
+def id_from(due_ms: int, number: int) -> bytes:
+    """Return the schedule id that consists of a due time and a number."""
     return ((due_ms << _NUMBER_BITS) | number).to_bytes(ID_SIZE)

@@ -30,6 +30,8 @@ Modules:
     old_defaults      lifts the retention that an earlier release gave to dead letters and failed tasks
 
     opening/          opens and closes a store, and decides whether to trust its index
+    old_format        migrates a store of an earlier format before it is written to
+    migration/        reads that format, and rewrites the store
     first_write       marks a cleanly closed store as open
     recovery          derives the index from the journal
     validation        checks what a journal says

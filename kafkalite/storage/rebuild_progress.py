@@ -27,8 +27,10 @@ Report = Callable[[str, int, int], object]
 class RebuildProgress:
     """The progress of one rebuild, for a `with` block. `steps` is the counter in the shared page."""
 
-    def __init__(self, path: Path, reason: str, steps: memoryview | None = None) -> None:
-        self._subject = f"rebuilding the index of {path}"
+    def __init__(
+        self, path: Path, reason: str, steps: memoryview | None = None, *, action: str = "rebuilding the index of"
+    ) -> None:
+        self._subject = f"{action} {path}"
         self._reason = reason
         self._steps = steps
         self._display = progress_display.get()

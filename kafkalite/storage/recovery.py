@@ -142,7 +142,7 @@ class JournalScan:
         if self._required_end is None:
             self._check_nothing_acknowledged(self._path[-1:])
             if self._has_rolled and self._journal.segments.is_single_file:
-                _check_has_no_gap(self._journal.segments.regions())
+                _check_has_no_gap(self._journal.regions())
 
     def _frames_of_segment(self, expected_end: JournalEnd | None) -> Iterator[Frame]:
         """Yield the BATCH frames of the complete commits from `self.end` on, within its segment, and advance it."""
@@ -237,7 +237,7 @@ def find_path(journal: Journal, era_segment: int, clean_end: JournalEnd | None =
 
     `era_segment` is the number of that segment. The cleaner may have removed it, and then a link must skip it.
     """
-    regions = journal.segments.regions()
+    regions = journal.regions()
     headers = {region.number: region.header for region in regions if region.header}
     if clean_end:
         last_number = segment.number_of(clean_end.position)

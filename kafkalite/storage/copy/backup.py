@@ -79,7 +79,7 @@ def backup(engine: Engine, target: str | os.PathLike[str], progress: Progress | 
     `CorruptRecordError`, `StoreFailedError`, `ConfigError` and `ClosedError`.
     """
     place = _place_of(target)
-    if place.path in (engine.place.replacement, engine.place.vacuumed):
+    if place.path in (engine.place.replacement, engine.place.replaced):
         raise ConfigError(f"a purge would take {place.path} for the remains of a vacuum: choose another name")
     return restarting(partial(_attempt, engine, place, progress or do_nothing))
 

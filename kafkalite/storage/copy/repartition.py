@@ -83,11 +83,11 @@ from kafkalite.storage.internal_logs import (
     TRANSACTION_LOG,
     KeyedRecord,
 )
-from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place
+from kafkalite.storage.old_format import locate_migrated
 from kafkalite.storage.opening import closing, opener
 from kafkalite.storage.operations import InternalWrite
-from kafkalite.storage.repair import repair
+from kafkalite.storage.repair.sole_access import check_is_store, exclusive_access
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
 from kafkalite.storage.state_records import records_of_kind
 from kafkalite.system import clock
@@ -156,7 +156,7 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
     if topic in (SQL_TOPIC, SCHEMAS_TOPIC):
         raise InvalidTopicError(f"topic {topic!r} is kafkalite's own, and must keep one partition: choose another")
 
-    with _exclusive_engine(replacement.locate(path)) as engine:
+    with _exclusive_engine(locate_migrated(path)) as engine:
         old = engine.topic(topic)
         _refuse_tasks(engine, topic)
         _free_space(engine)  # An interrupted repartition may have left its logs.
@@ -192,9 +192,9 @@ def repartition(path: str | os.PathLike[str], topic: str, partitions: int, *, pr
 @contextlib.contextmanager
 def _exclusive_engine(place: Place) -> Iterator[Engine]:
     """Provide an engine without a cleaner or a delay timer, on a store that no other process or thread can open."""
-    repair.check_is_store(place)
+    check_is_store(place)
     # This first check is only for its error message, which names the processes that have the store open.
-    with repair.exclusive_access(place):
+    with exclusive_access(place):
         pass
 
     opened = opener.open_store(place, create=False, read_only=False)

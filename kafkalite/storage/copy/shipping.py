@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from kafkalite.errors import CorruptRecordError
 from kafkalite.model import Progress
+from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import recovery
 from kafkalite.storage.cleaner.segment_space import free_segments
 from kafkalite.storage.copy import backup
@@ -201,6 +202,7 @@ class StoreBuilder:
         self._place = place
         self._fd: int | None = None
         self._headers: list[segment.Header] = []
+        self._has_old_format = False
         # These are the bytes of the current segment in its file.
         self._start = superblock.SIZE
         self._end = superblock.SIZE
@@ -224,6 +226,11 @@ class StoreBuilder:
     def _begin_segment(self, data: bytes) -> None:
         """Make room for the segment whose header is `data`, and make it the current one."""
         header = segment.decode_header(data)
+        if header is None:
+            from kafkalite.storage.migration import old_journal  # noqa: PLC0415  (only for a backup of format 1)
+
+            header = old_journal.decode_header(data)
+            self._has_old_format = True
         if header is None or not segment.HEADER_SIZE <= header.size <= segment.BYTE_MASK:
             raise CorruptRecordError("the backup has a segment without a valid header")
         self._headers.append(header)
@@ -279,6 +286,11 @@ class StoreBuilder:
             for write_number in (1, 2):  # Both halves are written, in case one is damaged later.
                 superblock.write(fd, closed_block._replace(write_number=write_number))
             self.close()
+
+            if self._has_old_format:
+                from kafkalite.storage.migration import migrate  # noqa: PLC0415
+
+                migrate.replace(self._staging, closed_block, release=do_nothing)
 
             engine = open_engine(self._staging.path)
             with contextlib.closing(engine):

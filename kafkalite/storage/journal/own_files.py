@@ -58,6 +58,13 @@ def is_store_name(name: str) -> bool:
     return bool(_PLAIN_NAME.fullmatch(name)) or _is_distinctive(name)
 
 
+def move_other_entries(old_directory: Path, new_directory: Path) -> None:
+    """Move what is not the store's, such as lost+found or a user's file, to the directory that has replaced its own."""
+    for entry in list(old_directory.glob("*")):
+        if not is_store_name(entry.name):
+            entry.rename(new_directory / entry.name)
+
+
 # Index directories
 
 
@@ -103,9 +110,12 @@ def is_remnant(entry: Path) -> bool:
         return name == "run" and ((entry / member_file.DIRECTORY).is_dir() or all(map(_is_blank, _entries(entry))))
     if name == IGNORE_FILE_NAME:
         return SIGNATURE.startswith(_head(entry, len(SIGNATURE)).rstrip(b"\0"))
-    # A power failure may leave zeros in place of any sector.
-    first_sector = _head(entry, _SECTOR_BYTES)
-    return not first_sector.strip(b"\0") or first_sector.startswith(superblock.MAGIC) or _is_lmdb(entry)
+    return _head(entry, len(superblock.MAGIC)) == superblock.MAGIC or is_index_file(entry)
+
+
+def is_index_file(path: Path) -> bool:
+    """Return whether a file begins as those of LMDB do, or with zeros, which a power failure may leave anywhere."""
+    return _is_lmdb(path) or not _head(path, _SECTOR_BYTES).strip(b"\0")
 
 
 # Copies
@@ -146,7 +156,8 @@ def store_ids(path: Path) -> set[bytes]:
         heads = [_head(file, segment.HEADER_SIZE, superblock.SIZE)]
 
     headers = [segment.decode_header(head) for head in heads]
-    blocks = [superblock.decode(_head(file, superblock.HALF_SIZE, start)) for start in (0, superblock.HALF_SIZE)]
+    halves = [_head(file, superblock.HALF_SIZE, start) for start in (0, superblock.HALF_SIZE)]
+    blocks = [superblock.decode(half, accepts_old=True) for half in halves]
     return {found.store_id for found in (*headers, *blocks) if found}
 
 
@@ -160,7 +171,7 @@ def is_leftover(path: Path, place: Place, store_id: bytes) -> bool:
     """Return whether one of `Place.unfinished_copies` is really the store's."""
     if not path.name.endswith(("-index", "-index-discarded")):
         return is_copy(path, {store_id})
-    if path != place.foreign_index_directory and not is_copy(place.vacuumed, {store_id}):
+    if path != place.foreign_index_directory and not is_copy(place.replaced, {store_id}):
         return False  # This is the index directory of another store.
     try:
         return is_index_directory(path, place)

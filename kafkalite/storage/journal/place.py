@@ -141,8 +141,8 @@ class Place(NamedTuple):
         return Path(f"{self.path}.replacing-intent")
 
     @property
-    def vacuumed(self) -> Path:
-        """The name of a single file after a vacuum has replaced it, until it is removed."""
+    def replaced(self) -> Path:
+        """The name of a store after a vacuum or a migration has replaced it, until it is removed."""
         return Path(f"{self.path}.replaced")
 
     @property
@@ -177,8 +177,8 @@ class Place(NamedTuple):
         if is_replica:  # Beside any other store, a name such as `orders-received` belongs to the user.
             paths += [self.received, self.old_replica(is_damaged=False)]
         if not self.is_directory:
-            old_place = place_at(self.vacuumed, is_directory=False)
-            paths += [self.foreign_index_directory, old_place.index_directory, old_place.path]
+            paths += [self.foreign_index_directory, place_at(self.replaced, is_directory=False).index_directory]
+        paths.append(self.replaced)
         return [path for path in paths if disk.exists(path, follow_links=False)]
 
     def damaged_originals(self) -> list[Path]:

@@ -1,11 +1,11 @@
-"""Replacing a closed store by another one, as vacuum and repair do, without an atomic exchange of names.
+"""Replacing a closed store by another one, without an atomic exchange of names: for vacuum, repair and migration.
 
 The new store is complete and on disk as NAME.replacing. The directory is flushed after each of the first three phases:
 
     1  the empty file NAME.replacing-intent is created and locked; then the old store's file is closed
-    2  the old store is renamed, and then the index of a single file is moved along, or after a vacuum removed
+    2  the old store is renamed, and then the index of a single file is moved along, or else removed
     3  NAME.replacing is renamed to NAME
-    4  after a vacuum, the old store is removed; then the intent file is
+    4  unless a repair keeps it, the old store is removed; then the intent file is
 
 Any process that finds an intent file waits for its lock, and finishes the work. If NAME is missing, it does phase 3.
 Otherwise phase 2 has not happened, or phase 3 has. So it never displaces a store, whatever a user has put there.
@@ -71,8 +71,8 @@ def finish(place: Place) -> bool:
                 _complete(place)
     except StorePermissionError as error:
         raise StorePermissionError(
-            f"a vacuum or a repair of {place.path} has not finished, and this user may not finish it: open the store "
-            f"once as a user who may write to {place.intent} and its directory"
+            f"the replacement of {place.path} by a vacuum, a repair or a migration has not finished, and this user may "
+            f"not finish it: open the store once as a user who may write to {place.intent} and its directory"
         ) from error
     return True
 
@@ -101,7 +101,7 @@ def replace(place: Place, kept_place: Place, release: Callable[[], object]) -> N
 
 def _move_index_aside(place: Place, kept_place: Place) -> None:
     """Take a single file's index away from its path. A damaged original keeps it, and can only be read with it."""
-    if kept_place.path != place.vacuumed and disk.exists(place.index):
+    if kept_place.path != place.replaced and disk.exists(place.index):
         index_directory.create(kept_place, kept_place.access())
         disk.rename(place.index, kept_place.index)
     for index_file in place.index_files:
@@ -158,10 +158,23 @@ def _complete(place: Place) -> None:
         disk.rename_new(place.replacement, place.path)
     disk.flush_directory(place.path.parent)
 
-    has_vacuum_succeeded = place.vacuumed.is_file() and place.path.exists() and not place.replacement.exists()
-    if has_vacuum_succeeded and own_files.is_copy(place.vacuumed, own_files.store_ids(place.path)):
-        disk.unlink(place.vacuumed)
+    if place.replaced.exists() and place.path.exists() and not place.replacement.exists():
+        _remove_replaced(place)
     disk.unlink(place.intent)
+
+
+def _remove_replaced(place: Place) -> None:
+    """Remove the old store, unless something else has its name."""
+    own_ids = own_files.store_ids(place.path)
+    if place.replaced.is_dir() and not own_ids.isdisjoint(own_files.store_ids(place.replaced)):
+        own_files.move_other_entries(place.replaced, place.path)
+    if not own_files.is_copy(place.replaced, own_ids):
+        return
+
+    if place.replaced.is_dir():
+        disk.remove_files(place.replaced)
+    else:
+        disk.unlink(place.replaced)
 
 
 def _vacate(place: Place) -> bool:

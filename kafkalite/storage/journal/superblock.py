@@ -5,7 +5,7 @@ half with the higher write number wins, so after a torn write the other half is 
 
     at    size  field
        0     8  magic             b"kafkalit"
-       8     2  format version    2; any other is refused
+       8     2  format version    2; `storage.migration` reads 1, which has the same fields
       10     1  state             1 open, 2 closed cleanly, 3 failed (a failed flush could not be rewritten)
       11     5  zero
       16     8  write number      raised with each write; the half is write number mod 2
@@ -33,6 +33,7 @@ zeros, or if one is zeros and the other's first write is torn. Any other file wi
 """
 
 from enum import IntEnum
+from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -60,6 +61,10 @@ class SuperblockState(IntEnum):
 
 
 STATES: Final = frozenset(SuperblockState)
+
+
+class OldFormatError(StoreVersionError):
+    """The store has an earlier format, which only `storage.migration` reads."""
 
 
 class Superblock(NamedTuple):
@@ -96,8 +101,11 @@ def encode(superblock: Superblock) -> bytes:
     return half + _CHECKSUM.pack(hash64(half))
 
 
-def decode(half: bytes, name: str = "the store") -> Superblock | None:
-    """Return a half's superblock; None if it fails its check. Raises `StoreVersionError` for another format."""
+def decode(half: bytes, name: str = "the store", *, accepts_old: bool = False) -> Superblock | None:
+    """Return a half's superblock; None if it fails its check.
+
+    Raises `StoreVersionError` for a later format, and `OldFormatError` for an earlier one unless it `accepts_old`.
+    """
     if len(half) != HALF_SIZE:
         return None
     (checksum,) = _CHECKSUM.unpack_from(half, _CHECKSUM_START)
@@ -107,13 +115,26 @@ def decode(half: bytes, name: str = "the store") -> Superblock | None:
     magic, version, state, *other_fields = _LAYOUT.unpack_from(half)
     if magic != MAGIC:
         return None
-    if version != FORMAT_VERSION:
+    if version > FORMAT_VERSION:
         raise StoreVersionError(
             f"{name} has format {version}, but this version supports {FORMAT_VERSION}: upgrade kafkalite"
         )
     if state not in STATES:
         return None
-    return Superblock(SuperblockState(state), *other_fields)
+
+    superblock = Superblock(SuperblockState(state), *other_fields)
+    if version < FORMAT_VERSION and not accepts_old:
+        fix = f"connect to it once for writing, or run `kafkalite repair {name}`"
+        if superblock.copy:
+            fix = "stop all hosts of this replicated store, upgrade them, and start them with `kafkalite cluster run`"
+        raise OldFormatError(f"{name} has format {version}, and must be migrated to format {FORMAT_VERSION}: {fix}")
+    return superblock
+
+
+def refuse_other_format(fd: int, name: str) -> None:
+    """Raise as `decode` does. This needs no lock, because a store's file never changes its format."""
+    for start in (0, HALF_SIZE):
+        decode(disk.read(fd, HALF_SIZE, start), name)
 
 
 def read_existing(fd: int, name: str) -> Superblock:
@@ -131,14 +152,14 @@ def write(fd: int, superblock: Superblock) -> None:
         disk.flush(fd)
 
 
-def read(fd: int, name: str) -> Superblock | None:
+def read(fd: int, name: str, *, accepts_old: bool = False) -> Superblock | None:
     """Return the store's superblock; None for a creation that was not finished. Errors call the store `name`.
 
     Raises `NotAStoreError`, `StoreVersionError`, or `CorruptRecordError` when both halves are damaged.
     """
     data = disk.read(fd, SIZE, 0)
     halves = [data[:HALF_SIZE], data[HALF_SIZE:]]
-    decoded_halves = [decode(half, name) for half in halves]
+    decoded_halves = [decode(half, name, accepts_old=accepts_old) for half in halves]
     superblocks = [superblock for superblock in decoded_halves if superblock]
     if superblocks:
         return max(superblocks, key=lambda superblock: superblock.write_number)
@@ -151,6 +172,19 @@ def read(fd: int, name: str) -> Superblock | None:
         f"both superblocks of {name} are damaged: restore the file from a backup, or salvage the intact records with "
         "`kafkalite repair`"
     )
+
+
+def read_old(file: Path) -> Superblock | None:
+    """Return the superblock in a file if it has an earlier format, and None for anything else."""
+    if not file.is_file():
+        return None
+
+    with disk.translated(f"cannot open {file}"), disk.opened(file, write=False) as fd:
+        try:
+            refuse_other_format(fd, str(file))
+        except OldFormatError:
+            return read(fd, str(file), accepts_old=True)
+    return None
 
 
 def has_damaged_half(fd: int) -> bool:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from kafkalite.errors import NotAStoreError, StoreLocationError, StoreNotFoundError
-from kafkalite.storage.journal import index_directory, mounts, replacement, unwritable
+from kafkalite.storage.journal import index_directory, mounts, replacement, superblock, unwritable
 from kafkalite.storage.journal.place import DISCARDED_NAME, SUPERBLOCK_NAME, Place
 from kafkalite.system import disk
 
@@ -74,3 +74,7 @@ def _check_is_store_file(place: Place) -> None:
         raise NotAStoreError(f"{place.file} is not a regular file: choose a new or empty path")
     if not place.is_directory and place.file.name == SUPERBLOCK_NAME:
         raise NotAStoreError(f"{place.file} is a part of the store {place.directory}: open that directory instead")
+
+    # Another format may have other files beside it, so it is refused before any of those is examined.
+    with disk.opened(place.file, write=False) as fd:
+        superblock.refuse_other_format(fd, str(place.path))

@@ -7,9 +7,12 @@ Modules:
     damaged_files  finds the segments of a damaged store
     salvage        finds its intact and its lost records
     lost_outcomes  decides the transactions whose markers are lost
-    repair         writes what was salvaged into a new store
+    repair         replaces a damaged store by what was salvaged
 
     vacuum         purges and shrinks a closed store
+
+    sole_access    keeps other processes out of a closed store
+    writer         writes the store that replaces it
 
 Filler, clean end, copy, purge and the terms for the journal are from `storage`. Envelope, sealed and marker are from
 `formats`.

@@ -225,8 +225,8 @@ def _preview(path: Sequence[PathSegment], commit_ends: Sequence[int]) -> _Previe
             if valid_frame.kind == frame.BATCH:
                 if int.from_bytes(valid_frame.batch[_ATTRIBUTES]) & TRANSACTIONAL:
                     has_transactions = True
-                if valid_frame.log_id == CATALOG_LOG and (packed_settings := _packed_settings(valid_frame)):
-                    stored_settings = msgpack.unpackb(packed_settings)
+                if valid_frame.log_id == CATALOG_LOG and (packed := packed_settings(valid_frame)):
+                    stored_settings = msgpack.unpackb(packed)
 
             if valid_frame.flags & frame.RELOCATED and not batch_problem(valid_frame):
                 envelope = parse(valid_frame.batch)
@@ -258,7 +258,7 @@ def _drop_parts_of_intact_batches(
                 copies[:] = [copy for copy in copies if not copy.is_part_of(envelope)]
 
 
-def _packed_settings(catalog_frame: Frame) -> bytes | None:
+def packed_settings(catalog_frame: Frame) -> bytes | None:
     """Return the store's settings from a batch of log 0; None if it is unreadable, or does not have them."""
     if batch_problem(catalog_frame):
         return None

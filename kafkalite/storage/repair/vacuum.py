@@ -23,17 +23,19 @@ from kafkalite.storage.index.stale_rows import StaleRows
 from kafkalite.storage.journal import own_files, replacement, upload_state
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import JournalEnd
+from kafkalite.storage.old_format import locate_migrated
 from kafkalite.storage.opening import rebuilding
-from kafkalite.storage.repair import repair
+from kafkalite.storage.repair import writer
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import Salvage
+from kafkalite.storage.repair.sole_access import check_is_store, exclusive_access
 from kafkalite.system import disk
 
 
 def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progress | None) -> VacuumReport:
     """Implement `kafkalite.vacuum`. `groups` is the cleaner's access to the store's groups."""
-    place = replacement.locate(path)
-    repair.check_is_store(place)
+    place = locate_migrated(path)
+    check_is_store(place)
     bytes_before = _length_while_closed(place)
 
     try:
@@ -49,7 +51,7 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
         is_replaced = _shrink(place, progress)
 
     try:
-        with repair.exclusive_access(place):
+        with exclusive_access(place):
             # This deletes the index and its checkpoint, which may still have removed keys, and derives a new index.
             rebuilding.rebuild_closed(place)
     except StoreBusyError:
@@ -67,7 +69,7 @@ def _length_while_closed(place: Place) -> int:
 
     A purge also works on an open store. Without this check, the vacuum would fail only after that long step.
     """
-    with repair.exclusive_access(place):
+    with exclusive_access(place):
         return _length(place)
 
 
@@ -121,16 +123,16 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
         # `ledger.LIVE` has the cleaner's count of the topics' live bytes in each segment.
         live_bytes = sum(int.from_bytes(value) for _, value in index.rows(transaction, ledger.LIVE))
 
-    with repair.exclusive_access(place) as release, repair.new_store(place) as new_place:
-        own_files.require_copy(place.vacuumed, place, own_files.store_ids(place.path))
-        disk.unlink(place.vacuumed)  # An interrupted vacuum may have left its old file.
+    with exclusive_access(place) as release, writer.new_store(place) as new_place:
+        own_files.require_copy(place.replaced, place, own_files.store_ids(place.path))
+        disk.unlink(place.replaced)  # An interrupted vacuum may have left its old file.
         _rewrite(place, new_place, Salvage(place, progress=progress), stale_rows, live_bytes)
 
         is_shorter = disk.path_size(new_place.file) < disk.path_size(place.file)
         if is_shorter:
-            replacement.replace(place, place_at(place.vacuumed, is_directory=False), release)
+            replacement.replace(place, place_at(place.replaced, is_directory=False), release)
         else:
-            repair.remove(new_place)
+            writer.remove(new_place)
     return is_shorter
 
 
@@ -146,10 +148,10 @@ def _rewrite(place: Place, new_place: Place, salvage: Salvage, stale_rows: Stale
         start_offset: int = stale_rows.starts.get(entry.log_id, 0)
         return entry.last_offset >= start_offset
 
-    repair.build(new_place, salvage, is_live, live_bytes)
+    writer.build(new_place, salvage, is_live, live_bytes)
 
     # A salvage skips damage. Unlike a repair, a vacuum deletes the original, so it must not accept any.
     problems = [*salvage.problems, *salvage.damages, *salvage.lost, *salvage.torn]
     if problems:
         raise _damage_error(place, problems[0])
-    repair.verify_new_store(new_place)
+    writer.verify_new_store(new_place)

@@ -17,8 +17,8 @@ from kafkalite.formats.codec.internal_records import ShareSnapshot, StateBatch, 
 from kafkalite.formats.records import conversion, envelope
 from kafkalite.storage import catalog, internal_logs
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.repair.repair import build
 from kafkalite.storage.repair.salvage import Salvage
+from kafkalite.storage.repair.writer import build
 
 LOG = catalog.FIRST_USER_LOG
 QUEUE = b"st\0" + bytes(32)

@@ -8,7 +8,7 @@ import pytest
 import kafkalite
 from kafkalite.storage.copy import shipping
 from kafkalite.storage.journal.place import resolve
-from kafkalite.storage.repair.repair import new_store
+from kafkalite.storage.repair.writer import new_store
 from tests.conftest import OpenStore
 
 

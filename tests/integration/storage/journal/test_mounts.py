@@ -15,7 +15,7 @@ import kafkalite
 from kafkalite.errors import StoreLocationError
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.opening import closing, opener
-from kafkalite.storage.repair.repair import exclusive_access
+from kafkalite.storage.repair.sole_access import exclusive_access
 from kafkalite.system import disk
 from kafkalite.system.platform import native
 from tests.kit import forks

@@ -12,7 +12,7 @@ import pytest
 from kafkalite.cli.journal_walk import open_journal
 from kafkalite.errors import StoreBusyError, StoreFailedError
 from kafkalite.storage.journal import replacement
-from kafkalite.storage.repair import repair
+from kafkalite.storage.repair import sole_access
 from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.system import disk
 from tests.kit.ledger import LEDGER
@@ -64,7 +64,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_store_or_both(tmp_path: Path, is
     shutil.copytree(root, originals)
 
     def action() -> None:
-        with repair.exclusive_access(old) as release:
+        with sole_access.exclusive_access(old) as release:
             replacement.replace(old, kept_place(old), release)
 
     states = []
@@ -136,11 +136,11 @@ def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: 
     with python(APPEND, old.path, "40") as writer:
         writer.wait_for("ready")
         while writer.is_running():
-            with contextlib.suppress(StoreBusyError), repair.exclusive_access(old) as release:
-                with repair.new_store(old) as work:
-                    repair.build(work, Salvage(old))
+            with contextlib.suppress(StoreBusyError), sole_access.exclusive_access(old) as release:
+                with writer.new_store(old) as work:
+                    writer.build(work, Salvage(old))
                     replacement.replace(old, kept, release)
-                repair.remove(kept)
+                writer.remove(kept)
                 count += 1
             time.sleep(0.01)  # locks are polled, and not fair
         writer.wait_for("done")

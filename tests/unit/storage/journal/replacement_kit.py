@@ -9,7 +9,7 @@ import pytest
 import kafkalite
 from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place, place_at, resolve
-from kafkalite.storage.repair import repair
+from kafkalite.storage.repair import sole_access
 from kafkalite.system import disk
 from tests.kit import do_nothing
 from tests.unit.storage.kit import Killed, values
@@ -30,7 +30,7 @@ def replace(place: Place, at: str = "", action: Callable[[], object] = do_nothin
             disk.on_fault_point = None
             action()
 
-    with pytest.MonkeyPatch.context() as patch, repair.exclusive_access(place) as release:
+    with pytest.MonkeyPatch.context() as patch, sole_access.exclusive_access(place) as release:
         patch.setattr(disk, "on_fault_point", on_fault_point)
         replacement.replace(place, kept_place(place), release)
 

@@ -173,7 +173,7 @@ def test_a_repair_refuses_a_users_file(path: Path) -> None:
 
 
 def test_a_repair_leaves_a_file_named_like_the_original_of_a_vacuum(path: Path) -> None:
-    file = plant(resolve(make_store(path)).vacuumed)
+    file = plant(resolve(make_store(path)).replaced)
     damage(path)
 
     kafkalite.repair(path)

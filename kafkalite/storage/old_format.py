@@ -1,0 +1,20 @@
+"""The way into `storage.migration`, which is imported only for a store of an earlier format."""
+
+import os
+
+from kafkalite.storage.journal import replacement, superblock
+from kafkalite.storage.journal.place import Place
+
+
+def locate_migrated(target: str | os.PathLike[str], *, as_replica: bool = False) -> Place:
+    """Like `replacement.locate`, after migrating the store if it has an earlier format.
+
+    Only the host that may lead passes `as_replica`. Otherwise a replica is left as it is, and opening it raises.
+    """
+    place = replacement.locate(target)
+    while (block := superblock.read_old(place.file)) and (as_replica or not block.copy):
+        from kafkalite.storage.migration.migrate import try_migrate  # noqa: PLC0415  (most processes never need it)
+
+        try_migrate(place)
+        place = replacement.locate(place.path)
+    return place
