@@ -82,6 +82,9 @@ SESSION_SHARE: Final = 0.75
 METADATA_VERSION: Final = 4
 OFFSET_FETCH_VERSION: Final = 5
 FIND_COORDINATOR_VERSION: Final = 2
+GROUP_KEY: Final = 0
+TRANSACTION_KEY: Final = 1
+"""The kinds of key in a FindCoordinator request."""
 SASL_VERSION: Final = 1
 METADATA_MAX_AGE: Final = 5.0
 """Seconds after which a client of several brokers asks for their addresses again: a host may have been replaced."""
@@ -289,6 +292,15 @@ class ClusterConnection:
 
         return Retries(self, timeout).run(attempt)
 
+    def call_leader(self, api: Api, request: Struct, version: int) -> Any:
+        """Send an idempotent request of one of Kafka's own APIs to a kafkalite leader. Raises as `versions` does."""
+
+        def attempt(deadline: Deadline) -> Any:
+            with self.link(deadline) as link:
+                return link.call(api, request, deadline, version)
+
+        return Retries(self, DEFAULT_TIMEOUT).run(attempt)
+
     def call(
         self,
         api: Api,
@@ -495,14 +507,16 @@ class ClusterConnection:
         self.leader = link.leader
         return link
 
-    def open_coordinator(self, group_id: str, deadline: Deadline) -> BrokerLink:
-        """Open a link to a group's coordinator in any Kafka cluster, which the caller closes. Raises `OSError`."""
+    def open_coordinator(self, key: str, deadline: Deadline, key_type: int = GROUP_KEY) -> BrokerLink:
+        """Open a link to the coordinator of a group or a transactional id in any Kafka cluster. Raises `OSError`.
+
+        The caller closes the link.
+        """
+        request = FindCoordinatorRequest(key=key, key_type=key_type)
         with contextlib.closing(self._open(self._next_broker(), deadline)) as link:
-            response = link.call(
-                FIND_COORDINATOR, FindCoordinatorRequest(key=group_id), deadline, FIND_COORDINATOR_VERSION
-            )
+            response = link.call(FIND_COORDINATOR, request, deadline, FIND_COORDINATOR_VERSION)
         if response.error_code:
-            raise ConnectionError(f"the group's coordinator is unavailable: error code {response.error_code}")
+            raise ConnectionError(f"the coordinator of {key!r} is unavailable: error code {response.error_code}")
         return self._open((response.host, response.port), deadline)
 
     def _find_leader(self, link: BrokerLink, deadline: Deadline) -> Address:
@@ -650,5 +664,7 @@ def _tls_context(settings: Mapping[str, Any]) -> ssl.SSLContext:
             f"a TLS file cannot be loaded ({error}): check ssl_ca_location, ssl_certificate_location, "
             "ssl_key_location and ssl_key_password"
         ) from error
+    # Python's strict mode refuses certificates that librdkafka accepts, such as a CA from a plain `openssl req -x509`.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = settings["ssl_endpoint_identification_algorithm"] != "none"
     return context

@@ -5,6 +5,7 @@ Modules:
     api              a request and its response as bytes
     request_header   the header that says how to decode a request
     error_codes      Kafka's error codes
+    acl_codes        its numbers for the parts of an ACL
 
     apis/            the messages, one module per API
     structs          the structs that several APIs share

@@ -9,6 +9,7 @@ from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, UnknownTopicError
 from kafkalite.formats.codec.fields import NO_UUID
 from kafkalite.model import AclOperation, ResourceType
+from kafkalite.network.protocol.acl_codes import OPERATIONS
 from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.cluster_metadata import Brokers
 from kafkalite.network.server.error_code import RefusalError, code_of
@@ -18,7 +19,7 @@ from kafkalite.network.server.logs.topics import MAX_QUOTED
 from kafkalite.network.server.request_stream import RequestStream
 from kafkalite.network.server.security.authentication import Authentication
 from kafkalite.network.server.security.authorizer import ClientIdentity, needs_administrator
-from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS, OPERATIONS, RequiredPermissions
+from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS, RequiredPermissions
 from kafkalite.storage.access.quotas import PRODUCER
 from kafkalite.system.loop.threads import COMMITS
 

@@ -1,9 +1,9 @@
 """Groups, users and ACLs of any Kafka cluster, through its admin API."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from typing import Any, Final, Literal, NoReturn, get_args
+from typing import Any, Final, Literal, NoReturn
 
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 from confluent_kafka import admin as kafka
@@ -20,8 +20,10 @@ from kafkalite.errors import (
     GroupNotEmptyError,
     GroupNotFoundError,
     KafkaliteError,
+    StorePermissionError,
     UnknownTopicError,
 )
+from kafkalite.formats.codec.fields import Struct
 from kafkalite.model import Acl, BrokerInfo, GroupInfo, GroupMember, GroupPartition
 from kafkalite.network.client.connection import ClusterConnection, Retries
 from kafkalite.network.client.dead_members import JOINING, LEAVE_SECONDS, leave_group
@@ -29,6 +31,9 @@ from kafkalite.network.client.failure import failure, unsupported
 from kafkalite.network.client.kafka.cluster import KafkaCluster, config_changes
 from kafkalite.network.client.kafka.reader import PartitionKey
 from kafkalite.network.client.kafka.topics import known_settings
+from kafkalite.network.protocol.acl_codes import ANYTHING, OPERATIONS, PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES
+from kafkalite.network.protocol.api import Api
+from kafkalite.network.protocol.apis.describe_acls import DESCRIBE_ACLS, DescribeAclsRequest, DescribeAclsResource
 from kafkalite.network.protocol.apis.describe_user_scram_credentials import (
     DESCRIBE_USER_SCRAM_CREDENTIALS,
     DescribeUserScramCredentialsRequest,
@@ -43,12 +48,10 @@ NO_EPOCH: Final = -1
 
 
 SCRAM_MECHANISMS: Final = (kafka.ScramMechanism.SCRAM_SHA_256, kafka.ScramMechanism.SCRAM_SHA_512)
-RESOURCE_TYPES: Final = {
-    "TOPIC": kafka.ResourceType.TOPIC,
-    "GROUP": kafka.ResourceType.GROUP,
-    "CLUSTER": kafka.ResourceType.BROKER,
-    "TRANSACTIONAL_ID": kafka.ResourceType.TRANSACTIONAL_ID,
-}
+_OPERATION_NAMES: Final = {code: name for name, code in OPERATIONS.items()}
+_RESOURCE_TYPE_NAMES: Final = {code: name for name, code in RESOURCE_TYPES.items()}
+_PATTERN_TYPE_NAMES: Final = {code: name for name, code in PATTERN_TYPES.items()}
+_PERMISSION_NAMES: Final = {code: name for name, code in PERMISSIONS.items()}
 
 
 MetadataOf = Callable[[str], Mapping[PartitionKey, str]]
@@ -132,19 +135,30 @@ class KafkaAdmin:
     # Groups
 
     def groups(self, group_ids: Sequence[str]) -> list[GroupInfo]:
-        cluster = self._cluster
         known = self._refuse_unknown(group_ids)
-        names = group_ids or sorted(known)
-        if not names:
-            return []
-        descriptions = cluster.request("describing groups", "describe_consumer_groups", list(set(names)))
-        return [_info(cluster, self._topics, descriptions[name], self._connection.offset_metadata) for name in names]
+        if group_ids:
+            return [self._group(group_id) for group_id in group_ids]
+
+        groups = []
+        for group_id in sorted(known):
+            # Kafka lists all groups to a user who may describe the cluster, also those that this user may not describe.
+            with suppress(StorePermissionError, GroupNotFoundError):
+                groups.append(self._group(group_id))
+        return groups
+
+    def _group(self, group_id: str) -> GroupInfo:
+        return _info(self._cluster, self._topics, self._describe(group_id), self._connection.offset_metadata)
+
+    def _describe(self, group_id: str) -> Any:
+        return self._cluster.request(f"describing group {group_id!r}", "describe_consumer_groups", [group_id])[group_id]
 
     def _refuse_unknown(self, group_ids: Sequence[str]) -> set[str]:
-        """Raise `GroupNotFoundError` unless these groups exist. Return all groups."""
+        """Raise `GroupNotFoundError` unless these groups exist. Return all groups that the user may list."""
         known = self._cluster.with_retries(lambda seconds: _names(self._cluster, seconds))
         for group_id in group_ids:
             if group_id not in known:
+                with suppress(GroupNotFoundError):
+                    self._describe(group_id)  # This raises `StorePermissionError` if the group is only hidden.
                 raise group_not_found(group_id)
         return known
 
@@ -156,16 +170,22 @@ class KafkaAdmin:
         request = ConsumerGroupTopicPartitions(group_id, topic_partitions)
 
         what = f"altering offsets of group {group_id!r}"
-        try:
-            (response,) = self._cluster.request(what, "alter_consumer_group_offsets", [request]).values()
-        except FencedMemberError as error:  # Kafka's error code for this case
-            raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: stop them") from error
-        for result in response.topic_partitions:
-            if result.error is not None:
-                raise failure(
-                    result.error,
-                    f"{self._cluster.name}: {what}, topic {result.topic!r}, partition {result.partition}",
+
+        def alter(seconds: float) -> None:
+            try:
+                responses = self._cluster.request_once(
+                    what, "alter_consumer_group_offsets", [request], request_timeout=seconds
                 )
+            except FencedMemberError as error:  # Kafka's error code for this case
+                raise GroupNotEmptyError(f"{self._cluster.name}: group {group_id!r} has members: stop them") from error
+
+            # A coordinator that is still loading also reports that for each partition.
+            for result in responses[group_id].topic_partitions:
+                if result.error is not None:
+                    place = f"topic {result.topic!r}, partition {result.partition}"
+                    raise failure(result.error, f"{self._cluster.name}: {what}, {place}")
+
+        self._cluster.with_retries(alter)
 
     def alter_share_group_offsets(self, group_id: str, offsets: Mapping[model.TopicPartition, int]) -> None:
         raise unsupported("alter_share_group_offsets()", "use kafka-share-groups.sh --reset-offsets")
@@ -231,11 +251,9 @@ class KafkaAdmin:
     def _credentials(self) -> dict[str, list[kafka.ScramMechanism]]:
         """Return each user's mechanisms. confluent-kafka's own call crashes the process if the broker refuses it."""
         request = DescribeUserScramCredentialsRequest(users=None)
-        response = self._connection.call_any(DESCRIBE_USER_SCRAM_CREDENTIALS, request, version=0)
+        response = self._call(DESCRIBE_USER_SCRAM_CREDENTIALS, request, version=0)
         for outcome in (response, *response.results):
-            if outcome.error_code:
-                error = KafkaError(outcome.error_code, outcome.error_message or KafkaError(outcome.error_code).str())
-                raise failure(error, f"{self._cluster.name}: listing users")
+            self._raise_if_failed(outcome, "listing users")
         return {
             result.user: [kafka.ScramMechanism(info.mechanism) for info in result.credential_infos]
             for result in response.results
@@ -262,11 +280,19 @@ class KafkaAdmin:
     # ACLs
 
     def acls(self) -> list[Acl]:
-        match_any: Any = (kafka.ResourceType.ANY, None, kafka.ResourcePatternType.ANY, None, None)
-        all_acls = kafka.AclBindingFilter(*match_any, kafka.AclOperation.ANY, kafka.AclPermissionType.ANY)  # type: ignore[call-arg]
-        admin = self._cluster.admin  # The client must stay alive until the response arrives.
-        bindings = self._cluster.outcome(admin.describe_acls(all_acls), "listing ACLs")
-        return sorted_acls(acl for acl in map(_acl, bindings) if acl is not None)
+        """List the ACLs. confluent-kafka's own call returns an empty list if the broker refuses it."""
+        request = DescribeAclsRequest(
+            resource_type_filter=ANYTHING,
+            resource_name_filter=None,
+            pattern_type_filter=ANYTHING,
+            principal_filter=None,
+            host_filter=None,
+            operation=ANYTHING,
+            permission_type=ANYTHING,
+        )
+        response = self._call(DESCRIBE_ACLS, request, DESCRIBE_ACLS.first)
+        self._raise_if_failed(response, "listing ACLs")
+        return sorted_acls(acl for resource in response.resources for acl in _acls_of(resource))
 
     def add_acls(self, acls: Sequence[Acl]) -> None:
         if acls:
@@ -283,13 +309,26 @@ class KafkaAdmin:
     def clear_acls(self) -> None:
         raise unsupported("clear_acls()", "its broker configuration decides whether ACLs apply; use delete_acls()")
 
+    # Requests without the client library
+
+    def _call(self, api: Api, request: Struct, version: int) -> Any:
+        if self._cluster.is_kafkalite:  # A follower of a replicated store may not have the latest change yet.
+            return self._connection.call_leader(api, request, version)
+        return self._connection.call_any(api, request, version)
+
+    def _raise_if_failed(self, outcome: Any, what: str) -> None:
+        """Raise the error of a response, or of a part of it."""
+        if outcome.error_code:
+            error = KafkaError(outcome.error_code, outcome.error_message or KafkaError(outcome.error_code).str())
+            raise failure(error, f"{self._cluster.name}: {what}")
+
 
 def _fields(acl: Acl) -> tuple[Any, ...]:
     """Return an ACL as the arguments of confluent-kafka's bindings and filters."""
     if acl.operation not in kafka.AclOperation.__members__:
         raise unsupported(f"{acl.operation} in its client library", "use kafka-acls.sh for this ACL")
     return (
-        RESOURCE_TYPES[acl.resource_type],
+        kafka.ResourceType(RESOURCE_TYPES[acl.resource_type]),
         acl.resource_name,
         kafka.ResourcePatternType[acl.pattern_type],
         acl.principal,
@@ -299,20 +338,19 @@ def _fields(acl: Acl) -> tuple[Any, ...]:
     )
 
 
-def _acl(binding: Any) -> Acl | None:
-    """Return a binding as an ACL, or None if it is for a resource or an operation that `Acl` cannot name."""
-    kinds: list[Any] = [name for name, kind in RESOURCE_TYPES.items() if kind == binding.restype]
-    if not kinds or binding.operation.name not in get_args(model.AclOperation):
-        return None
-    return Acl(
-        principal=binding.principal,
-        operation=binding.operation.name,
-        resource_type=kinds[0],
-        resource_name=binding.name,
-        pattern_type=binding.resource_pattern_type.name,
-        host=binding.host,
-        permission=binding.permission_type.name,
-    )
+def _acls_of(resource: DescribeAclsResource) -> Iterator[Acl]:
+    """Yield a resource's ACLs, except those with a resource type or an operation that `Acl` cannot name."""
+    for entry in resource.acls:
+        with suppress(KeyError):
+            yield Acl(
+                principal=entry.principal,
+                operation=_OPERATION_NAMES[entry.operation],
+                resource_type=_RESOURCE_TYPE_NAMES[resource.resource_type],
+                resource_name=resource.resource_name,
+                pattern_type=_PATTERN_TYPE_NAMES[resource.pattern_type],
+                host=entry.host,
+                permission=_PERMISSION_NAMES[entry.permission_type],
+            )
 
 
 def _names(cluster: KafkaCluster, seconds: float) -> set[str]:
@@ -338,7 +376,7 @@ def _info(cluster: KafkaCluster, topics: Topics, group: Any, metadata_of: Metada
     for name in sorted({topic_partition[0] for topic_partition in (*owners, *committed)}):
         try:
             topic = topics.get(name)
-        except UnknownTopicError:  # it was deleted
+        except UnknownTopicError, StorePermissionError:  # It was deleted, or is hidden from this user.
             continue
         for number, (start, end) in topics.bounds(topic, range(topic.partition_count)).items():
             key = (name, number)

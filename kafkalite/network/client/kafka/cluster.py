@@ -18,7 +18,15 @@ from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from kafkalite.backend import calls
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import without_login
-from kafkalite.errors import ClosedError, ConfigError, KafkaliteError, KafkaTimeoutError, UnknownTopicError
+from kafkalite.errors import (
+    AuthenticationError,
+    ClosedError,
+    ConfigError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    StorePermissionError,
+    UnknownTopicError,
+)
 from kafkalite.network.client.connection import SILENCE_TIMEOUT, ClusterConnection
 from kafkalite.network.client.failure import client_code, code_of, failure, translated
 from kafkalite.runtime import interrupts
@@ -151,7 +159,7 @@ class KafkaCluster:
         self.server: ClusterConnection | None = None
         """The connection for the extension APIs, if it is a kafkalite server."""
         self.offers_consumer_protocol = False
-        """Whether groups can use `group.protocol=consumer` (KIP-848)."""
+        """Whether the brokers know `group.protocol=consumer` (KIP-848). Apache Kafka may still have it turned off."""
         self.offers_share_groups = False
 
         self._settings = {
@@ -417,7 +425,9 @@ class KafkaCluster:
             if not is_visible():
                 raise KafkaTimeoutError(f"{self.name} does not show the change of {what} yet")
 
-        self.until(check, KafkaTimeoutError)
+        # The change may have taken away this user's right to look it up, or its password.
+        with suppress(AuthenticationError, StorePermissionError):
+            self.until(check, KafkaTimeoutError)
 
     def until(self, attempt: Callable[[], T], transient: type[KafkaliteError]) -> T:
         """Retry `attempt` while it raises `transient`, for example until all brokers know of a change."""

@@ -1,4 +1,4 @@
-"""CreateAcls: add access control lists. `server.apis.describe_acls` has the codes."""
+"""CreateAcls: add access control lists. `acl_codes` has the codes."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""DescribeAcls: the access control lists that pass a filter. `server.apis.describe_acls` has the codes."""
+"""DescribeAcls: the access control lists that pass a filter. `acl_codes` has the codes."""
 
 from collections.abc import Sequence
 

@@ -6,6 +6,7 @@ They are refused if the client would lose the permission to change them. The fir
 from kafkalite.backend.acls import check_acl
 from kafkalite.errors import ConfigError, KafkaliteError
 from kafkalite.model import Acl
+from kafkalite.network.protocol.acl_codes import OPERATIONS, PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES
 from kafkalite.network.protocol.apis.create_acls import (
     CREATE_ACLS,
     AclCreation,
@@ -14,12 +15,11 @@ from kafkalite.network.protocol.apis.create_acls import (
     CreateAclsResponse,
 )
 from kafkalite.network.protocol.error_codes import ErrorCode
-from kafkalite.network.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, name_of_code
+from kafkalite.network.server.apis.describe_acls import name_of_code
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.endpoint import Endpoint
 from kafkalite.network.server.error_code import forwarded_code_of
 from kafkalite.network.server.limits import MAX_ENTRIES
-from kafkalite.network.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import add_acls
 from kafkalite.system.loop.threads import MAINTENANCE
 

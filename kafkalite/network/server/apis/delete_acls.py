@@ -2,6 +2,7 @@
 
 from kafkalite.errors import KafkaliteError
 from kafkalite.model import Acl
+from kafkalite.network.protocol.acl_codes import OPERATIONS, PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES
 from kafkalite.network.protocol.apis.delete_acls import (
     DELETE_ACLS,
     DeleteAclsFilter,
@@ -10,12 +11,11 @@ from kafkalite.network.protocol.apis.delete_acls import (
     DeleteAclsRequest,
     DeleteAclsResponse,
 )
-from kafkalite.network.server.apis.describe_acls import PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES, acl_filter
+from kafkalite.network.server.apis.describe_acls import acl_filter
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.endpoint import Endpoint
 from kafkalite.network.server.error_code import forwarded_code_of
 from kafkalite.network.server.limits import MAX_FILTERS
-from kafkalite.network.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import delete_acls as delete
 from kafkalite.system.loop.threads import MAINTENANCE
 

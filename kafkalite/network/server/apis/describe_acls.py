@@ -1,4 +1,4 @@
-"""DescribeAcls, versions 1 to 3: the ACLs that match a filter. Also defines the codes that all ACL APIs use."""
+"""DescribeAcls, versions 1 to 3: the ACLs that match a filter."""
 
 from collections.abc import Callable, Mapping
 from itertools import groupby
@@ -6,7 +6,8 @@ from typing import Final
 
 from kafkalite.backend.acls import has_name
 from kafkalite.errors import InvalidRequestError, KafkaliteError
-from kafkalite.model import Acl, PatternType, Permission, ResourceType
+from kafkalite.model import Acl, PatternType, ResourceType
+from kafkalite.network.protocol.acl_codes import ANYTHING, OPERATIONS, PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES
 from kafkalite.network.protocol.apis.describe_acls import (
     DESCRIBE_ACLS,
     AclDescription,
@@ -18,15 +19,9 @@ from kafkalite.network.server.call import Call
 from kafkalite.network.server.endpoint import Endpoint
 from kafkalite.network.server.error_code import code_of
 from kafkalite.network.server.limits import MAX_FILTERS
-from kafkalite.network.server.security.permissions import OPERATIONS
 from kafkalite.storage.access.acls import acls_of
 from kafkalite.system.loop.threads import SCANS
 
-RESOURCE_TYPES: Final[Mapping[ResourceType, int]] = {"TOPIC": 2, "GROUP": 3, "CLUSTER": 4, "TRANSACTIONAL_ID": 5}
-PATTERN_TYPES: Final[Mapping[PatternType, int]] = {"LITERAL": 3, "PREFIXED": 4}
-PERMISSIONS: Final[Mapping[Permission, int]] = {"DENY": 2, "ALLOW": 3}
-ANYTHING: Final = 1
-"""The filter value that matches anything."""
 MATCH: Final = 2
 """The filter pattern type that selects all ACLs that apply to the named resource, whatever their pattern."""
 

@@ -17,23 +17,5 @@ AUTHORIZATION_ERRORS: Final[Mapping[ResourceType, ErrorCode]] = {
 }
 """Kafka's error codes for a missing permission."""
 
-OPERATIONS: Final[Mapping[AclOperation, int]] = {
-    "ALL": 2,
-    "READ": 3,
-    "WRITE": 4,
-    "CREATE": 5,
-    "DELETE": 6,
-    "ALTER": 7,
-    "DESCRIBE": 8,
-    "CLUSTER_ACTION": 9,
-    "DESCRIBE_CONFIGS": 10,
-    "ALTER_CONFIGS": 11,
-    "IDEMPOTENT_WRITE": 12,
-    "CREATE_TOKENS": 13,
-    "DESCRIBE_TOKENS": 14,
-    "TWO_PHASE_COMMIT": 15,
-}
-"""Kafka's numbers."""
-
 OPERATIONS_OMITTED: Final = -(2**31)
 """The authorized operations in a response to a client that did not request them."""
