@@ -23,6 +23,7 @@ Modules:
     scrubber       verifies a replica's journal
     status         queries all hosts
     replacing      replaces a host
+    migrating      chooses the host that migrates a store of an earlier format
     recovery       recovers from a lost or outdated leadership record
 
 Terms:

@@ -65,6 +65,7 @@ from kafkalite.storage.journal import superblock
 from kafkalite.storage.journal.place import place_at, resolve
 from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import JournalEnd
+from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.storage.opening.marking import new_replica_id
 from kafkalite.system import descriptors, disk, health
 from kafkalite.system.clock import Deadline, monotonic, sleep
@@ -234,7 +235,7 @@ class Host:
             if self._ending.is_set():
                 return False
             self._role = "opens its store"
-            store = self._open(record)
+            store = self._open(record) if self._has_current_format(etcd, record) else None
         if store is None:
             return True
 
@@ -278,7 +279,7 @@ class Host:
         block = None
         with contextlib.suppress(KafkaliteError, OSError):
             file = disk.OpenFile(disk.open_file(resolve(self.path).file, write=False))
-            block = superblock.read(file.fd, str(self.path))
+            block = superblock.read(file.fd, str(self.path), accepts_old=True)
         if block is not None:
             return block.epoch
         return None if self._has_segments() else 0
@@ -384,6 +385,26 @@ class Host:
     @property
     def _is_first(self) -> bool:
         return self.name == next(iter(self.members))
+
+    def _has_current_format(self, etcd: Etcd, record: LeadershipRecord | None) -> bool:
+        """Migrate a replica of an earlier format, or return False if it has to wait for a copy."""
+        block = self._old_superblock()
+        if block is None or not block.copy:
+            return True
+
+        from kafkalite.network.replication.migrating import migrate_if_first  # noqa: PLC0415  (needed only once)
+
+        self._role = "migrates its store"
+        try:
+            return migrate_if_first(locate(self.path), block, self.name, etcd)
+        except EtcdUnavailableError as error:
+            rarely.warning("%s is not migrated yet: %s", self.path, str(error))
+        except CorruptRecordError as error:
+            self._report_damage(error, record)
+        return False
+
+    def _old_superblock(self) -> Superblock | None:
+        return superblock.read_old(locate(self.path).file)
 
     def _open(self, record: LeadershipRecord | None) -> Store | None:
         """Open this host's replica; None if it needs the leader's copy. The first host in `--peers` initializes."""
@@ -553,7 +574,9 @@ class Host:
             if answer.kind == AHEAD:
                 raise self._ahead_error()
             if answer.kind == COPY:
-                keeps_old = published is None and self._has_segments()
+                is_unreadable = published is None and self._has_segments()
+                is_migrated_elsewhere = self._old_superblock() is not None and self._is_superseded(record)
+                keeps_old = is_unreadable and not is_migrated_elsewhere
                 self._role = "receives a copy"
                 connection.on_progress = lambda: self._leader_watch.hear(hello.epoch, monotonic())
                 may_discard = self.name not in map(host_of, record.in_sync) and self._is_superseded(record)
@@ -570,10 +593,10 @@ class Host:
         """
         if self._published is not None:
             return True
-        segments = copying.segments_in(self.path)
-        if not segments:
+        headers = [header for header, _ in copying.segments_in(self.path)]
+        last = headers[-1] if headers else self._old_superblock()
+        if last is None:
             return False
-        last = segments[-1].header
         # Each recovery adds `EPOCHS_AHEAD` to the epoch, so equal quotients mean that there was none in between.
         return last.store_id.hex() == record.store and last.era // EPOCHS_AHEAD == record.epoch // EPOCHS_AHEAD
 

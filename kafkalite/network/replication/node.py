@@ -81,7 +81,7 @@ from kafkalite.network.replication.in_sync import LeaderWatch, after_takeover
 from kafkalite.network.replication.leader import IDLE_TIMEOUT, ISOLATION_SECONDS, REPLICA_TIMEOUT, Leader, new_term
 from kafkalite.network.replication.member import ClusterMember, addresses
 from kafkalite.network.replication.port import Port
-from kafkalite.network.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of
+from kafkalite.network.replication.record import FLOOR, MIN_IN_SYNC, RECORD, LeadershipRecord, host_of, replica_id_of
 from kafkalite.network.replication.scrubber import Scrubber
 from kafkalite.network.replication.status import request_status
 from kafkalite.network.replication.versions import own_versions, refusal
@@ -190,7 +190,7 @@ class ReplicationNode:
     @property
     def replica_id(self) -> str:
         """This replica's id. A host that lost its disk returns as a new replica."""
-        return f"{self.name}:{self.engine.replica.id:x}"
+        return replica_id_of(self.name, self.engine.replica.id)
 
     @property
     def epoch(self) -> int:

@@ -54,6 +54,11 @@ class LeadershipRecord(NamedTuple):
             )
 
 
+def replica_id_of(host: str, number: int) -> str:
+    """Return the id of a host's replica, given the random number in its superblock."""
+    return f"{host}:{number:x}"
+
+
 def host_of(replica_id: str) -> str:
     """Return the host name in a replica id."""
     return replica_id.partition(":")[0]

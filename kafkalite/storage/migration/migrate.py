@@ -33,6 +33,7 @@ from kafkalite.storage.engine import open_engine
 from kafkalite.storage.journal import frame, own_files, replacement, superblock
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.place import DESTINATION_GLOB, Place, place_at
+from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.storage.migration import records
 from kafkalite.storage.migration.old_journal import OldJournal
@@ -84,6 +85,15 @@ def replace(place: Place, block: Superblock, release: Callable[[], None]) -> Non
         replacement.replace(place, place_at(place.replaced, is_directory=place.is_directory), release)
 
 
+def journal_end(place: Place, block: Superblock) -> JournalEnd:
+    """Verify a journal of format 1, and return where it ends. Raises `CorruptRecordError`."""
+    with _explained(place), contextlib.closing(OldJournal(place, block)) as journal:
+        scan = journal.scan()
+        for _ in scan.frames():
+            pass
+    return scan.end
+
+
 @contextlib.contextmanager
 def _explained(place: Place) -> Iterator[None]:
     """Make the errors of a block say that they come from a migration, which the caller has not asked for."""
@@ -117,7 +127,7 @@ def _rewrite(place: Place, block: Superblock, new_place: Place, progress: Rebuil
         )
 
         with contextlib.closing(writer.Builder(new_place, origin, total_bytes)) as builder:
-            for commit in _commits(_reported(journal.committed_frames(), progress, total_bytes)):
+            for commit in _commits(_reported(journal.scan().frames(), progress, total_bytes)):
                 builder.add(commit)
             builder.write_clean_end()
 
@@ -126,7 +136,7 @@ def _survey(journal: OldJournal, progress: RebuildProgress) -> tuple[dict[str, A
     """Return the store's settings, and the size of all frames."""
     stored_settings = {}
     total_bytes = 0
-    for old_frame in journal.committed_frames():
+    for old_frame in journal.scan().frames():
         total_bytes += frame.padded_size(old_frame.length)
         if old_frame.log_id == CATALOG_LOG and (packed := packed_settings(old_frame)):
             stored_settings = msgpack.unpackb(packed)

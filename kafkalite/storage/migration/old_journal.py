@@ -33,7 +33,6 @@ from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.storage import recovery
 from kafkalite.storage.journal import segment, superblock
-from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place
 from kafkalite.storage.journal.segment import Header, JournalEnd, Region
@@ -163,11 +162,11 @@ class OldJournal(Journal):
         self._block = block
         super().__init__(place.segments(block.store_id), block.store_id)
 
-    def committed_frames(self) -> Iterator[Frame]:
-        """Yield the BATCH frames of all complete commits, in order."""
+    def scan(self) -> recovery.JournalScan:
+        """Return a new pass over all complete commits."""
         clean_end = recovery.clean_end_of(self._block)
         path = recovery.find_path(self, self._block.era_segment, clean_end)
-        return recovery.JournalScan(self, path, clean_end).frames()
+        return recovery.JournalScan(self, path, clean_end)
 
     @override
     def regions(self) -> list[Region]:
