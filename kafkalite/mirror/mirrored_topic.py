@@ -172,12 +172,14 @@ class MirroredTopic:
 
     def _is_of_this_target(self, progress: PartitionProgress) -> bool:
         """Return whether progress has the id of the target topic, and not that of a deleted topic of the same name."""
-        return progress.topic_ids[1] == self._topic_ids[1]
+        return not progress.topic_ids or progress.topic_ids[1] == self._topic_ids[1]
 
     def _load(self, partitions: list[PartitionProgress]) -> None:
         """Adopt this progress. Raise `OffsetConflictError` unless it is that of the source's log."""
         self.partitions = partitions
         for number, progress in enumerate(partitions):
+            if not progress.topic_ids:
+                progress.topic_ids = self._topic_ids  # Only the checks of the offsets and the last record are possible.
             if progress.topic_ids != self._topic_ids:
                 raise self._conflict(number, "it was repartitioned, or deleted and created again")
 

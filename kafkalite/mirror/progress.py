@@ -16,6 +16,9 @@ cluster id: `orders/3/orders//iY1wSg…`. So each source of a target topic has i
 
 The topic is compacted. The checksum shows whether the source still has the record that was copied. A record
 without a value is a barrier: see `read_after_barrier`.
+
+The releases of store format 1 wrote the key `orders/3`, and no "to", "previous" or "newest". The first ones wrote no
+"topics" either. A target in Apache Kafka is not migrated, so these records are read as they are.
 """
 
 import json
@@ -73,6 +76,7 @@ class PartitionProgress:
 
     source_id: str
     topic_ids: list[str]
+    """The ids of the source's topic and of the target topic. Empty if the record has none."""
     target_partition: int
     next_offset: int
     offsets: OffsetTranslator
@@ -98,22 +102,25 @@ class PartitionProgress:
         return json.dumps(value, separators=(",", ":")).encode()
 
     @classmethod
-    def decode(cls, value: bytes) -> Self:
-        """Parse a progress record. Raises `ValueError`, `TypeError` or `LookupError` if it is malformed."""
+    def decode(cls, value: bytes, partition: int) -> Self:
+        """Parse a partition's progress record. Raises `ValueError`, `TypeError` or `LookupError` if malformed."""
         fields: dict[str, Any] = json.loads(value)
         stretches = [Stretch(*map(int, numbers)) for numbers in fields["runs"]]
         last = fields["last"]
-        previous = fields["previous"]
-        epoch, timestamp_ms = map(int, fields["newest"])
-        source_topic_id, target_topic_id = map(str, fields["topics"])
+        previous = fields.get("previous")
+        epoch, timestamp_ms = map(int, fields.get("newest", (-1, -1)))
+        topic_ids = []
+        if "topics" in fields:
+            source_topic_id, target_topic_id = map(str, fields["topics"])
+            topic_ids = [source_topic_id, target_topic_id]
         groups = {
             group_id: [MirroredOffset(*map(int, pair)) for pair in pairs]
             for group_id, pairs in dict(fields.get("groups", {})).items()
         }
         return cls(
             str(fields["source"]),
-            [source_topic_id, target_topic_id],
-            int(fields["to"]),
+            topic_ids,
+            int(fields.get("to", partition)),
             int(fields["next"]),
             OffsetTranslator(stretches or [Stretch(0, 0, 0)]),
             None if last is None else (int(last[0]), int(last[1])),
@@ -124,7 +131,7 @@ class PartitionProgress:
 
 
 def void_progress(route: Route) -> bytes:
-    """Return a record value that cancels a partition's progress. Its topic ids are empty, so no topic resumes from it.
+    """Return a record value that cancels a partition's progress. Its topic ids are "", so no topic resumes from it.
 
     A tombstone cannot serve this purpose: it is refused as malformed, because an accidental one would make the mirror
     copy a partition twice.
@@ -195,13 +202,15 @@ def read_progress(
     records = topic.read(start=after.ends if after else "earliest")
     latest = {record.key or b"": record for record in records if record.key != BARRIER}
 
-    for key, record in latest.items():
+    # The short keys of format 1 come first, so that the long key of the same partition replaces their progress.
+    for key in sorted(latest, key=len):
+        record = latest[key]
         parts = key.decode(errors="replace").split("/", 4) if b"/" in key else ["", ""]
         name, partition, *source = parts
         try:
-            progress = PartitionProgress.decode(record.value or b"")
-            route = Route(name, *source)
             number = int(partition)
+            progress = PartitionProgress.decode(record.value or b"", number)
+            route = Route(name, *source) if source else Route(name, name, "", progress.source_id)
             known.progress.setdefault(route, {})[number] = progress
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError) as error:
             problem = CorruptRecordError(
