@@ -7,7 +7,21 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-RECIPE_NAMES = ("chat", "data_in_and_out", "ledger", "outbox", "rate_limit", "stream_processing", "test_broker/python")
+RECIPE_NAMES = (
+    "chat",
+    "data_in_and_out",
+    "embedded_workers",
+    "fan_in",
+    "ingest",
+    "interceptor",
+    "ledger",
+    "outbox",
+    "rate_limit",
+    "stream_processing",
+    "task_progress",
+    "test_broker/python",
+    "timers",
+)
 RECIPES = [ROOT / "examples" / name / "README.md" for name in RECIPE_NAMES]
 """The pages that explain the programs beside them. Those programs are tested as if they were blocks of the page."""
 HAZARDS = ROOT / "tests" / "hazards.md"

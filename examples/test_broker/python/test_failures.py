@@ -39,6 +39,16 @@ def test_flush_does_not_report_a_failed_record(
     assert list(orders.read()) == []
 
 
+def test_a_retry_duplicates_a_record(kafkalite_server: ControlledServer, config: Config, orders: Orders) -> None:
+    kafkalite_server.drop_response("Produce")
+    producer = Producer(config)  # bug: no enable.idempotence
+
+    producer.produce("orders", b"tea")
+    producer.flush(30)
+
+    assert [order.value for order in orders.read()] == ["tea", "tea"]
+
+
 def test_a_timeout_does_not_mean_failure(kafkalite_server: ControlledServer, config: Config, orders: Orders) -> None:
     producer = Producer(config)
     producer.list_topics("orders", 30)
