@@ -29,8 +29,14 @@ GENERATED = (
 WIDTH = 100
 MIN_LINKED_WORDS = 15
 """A repeated description of this many words is replaced by a link. A shorter one is faster to read again."""
-INVALID_ARGUMENT = ("An argument is invalid.", "An argument is not valid.")
-"""The descriptions of `ConfigError` that the overview of the API gives once for all functions."""
+IN_THE_OVERVIEW = re.compile(
+    r"ConfigError: (An? \w+|`\w+`) is (invalid|not valid)\."
+    r"|timeout: Seconds to wait\. `None` waits forever\."
+    r"|config: Settings by their dotted Kafka names, as an alternative to `\*\*settings`\."
+)
+"""The parameters and errors that the overview of the API describes once for all functions."""
+SETTINGS_SECTION = re.compile(r'"([\w ]+)" in the settings reference')
+"""How a docstring refers to a section of the settings page."""
 CANCELLATION = "Canceling a task does not stop a call that it has started, unless the method says otherwise."
 """The paragraph of the asyncio classes that their section has once."""
 INT64_MAX = 2**63 - 1
@@ -152,6 +158,26 @@ class Limit(NamedTuple):
     unit: str
     beyond: str
 
+
+LIMIT_SECTIONS = {
+    "Stores": ("",),
+    "Tasks": ("tasks",),
+    "The server and its clients": (
+        "network",
+        "formats.records.kafka_v2",
+        "formats.records.limits:BASE_ENTRIES",
+        "formats.records.limits:MAX_EXPANSION",
+        "backend.topic_state:MAX_LISTED_PARTITIONS",
+    ),
+    "Schemas, HTTP and the console": (
+        "registry",
+        "formats.decoded",
+        "formats.protobuf",
+        "network.server.http",
+        "console",
+    ),
+}
+"""The sections of the limits page, and how their constants begin. A limit goes to the last section that matches."""
 
 LIMITS = (
     Limit(
@@ -700,26 +726,42 @@ def _valid(row: config.Setting) -> str:
     return ", ".join(f"`{value!r}`" for value in row.valid or ((True, False) if row.type is bool else ()))
 
 
+def _quantity(number: float, unit: str) -> str:
+    """Format a limit. A number of bytes gets the largest binary unit that keeps it whole."""
+    if unit.startswith("bytes"):
+        for name, size in (("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10)):
+            if number % size == 0:
+                return f"{number // size:,} {unit.replace('bytes', name)}"
+    if unit == "s":
+        return f"{number:g} s"
+    return f"{amount(number)} {unit}".strip()
+
+
+def _limits_section(title: str, limits: Iterable[Limit]) -> str:
+    rows = [(limit.what, _quantity(resolve_name(limit.constant), limit.unit), limit.beyond) for limit in limits]
+    return f"## {title}\n\n{table(('limit', 'value', 'when exceeded'), *rows)}"
+
+
 def limits_page() -> str:
     """Return the page of limits, with values read from the constants."""
-    rows = [("limit", "value", "when exceeded")]
+    limits_by_title: dict[str, list[Limit]] = {title: [] for title in LIMIT_SECTIONS}
     for limit in LIMITS:
-        number = amount(resolve_name(limit.constant))
-        rows.append((limit.what, f"{number} {limit.unit}".strip(), limit.beyond))
+        module = limit.constant.removeprefix("kafkalite.")
+        titles = [title for title, modules in LIMIT_SECTIONS.items() if module.startswith(modules)]
+        limits_by_title[titles[-1]].append(limit)
+    tables = "\n".join(_limits_section(title, limits) for title, limits in limits_by_title.items())
     return f"""# Limits
 
 {GENERATED}
 The [settings](settings.md) have the limits that you can change, such as the size of a record (`max_message_bytes`), of
-a commit (`max_commit_bytes`) and of a segment (`segment_bytes`). These limits are fixed:
-
-{table(*rows)}
-A topic name consists of 1 to 249 characters from a-z A-Z 0-9 `.` `_` `-`, as in Kafka.
+a commit (`max_commit_bytes`) and of a segment (`segment_bytes`). The limits on this page are fixed.
 
 There is no fixed limit on the number of topics, records, processes, threads, producers or readers. An empty partition
 uses no index space. See [Sizing](../how-to/retention.md#estimate-the-disk-space) for other costs.
 
 [Platforms](../platforms.md) lists the limits of macOS and Windows.
-"""
+
+{tables}"""
 
 
 # Commands
@@ -851,8 +893,11 @@ def api_index() -> str:
 Most programs call `kafkalite.connect`, and then the methods of `Store`. To choose among them, see
 [Which API?](../concepts.md#which-api)
 
-Every `timeout` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds. An argument that is
-not valid raises `ConfigError`, so the pages list that error only where it has a more specific cause.
+These rules hold for all functions, and the pages do not repeat them:
+
+- A `timeout` is in seconds, and `None` waits forever. Timestamps are Unix time in milliseconds.
+- `config` takes [settings](settings.md) by their dotted Kafka names, as an alternative to `**settings`.
+- An argument that is not valid raises `ConfigError`.
 
 {table(("page", "names"), *rows)}
 The [asyncio API](#asyncio), the [errors](errors.md), the [settings](settings.md) and the
@@ -870,7 +915,9 @@ class Described:
 
     def list_items(self, function: str, descriptions: dict[str, str]) -> str:
         """Return a function's parameters or errors as a list. Those it shares with an earlier function link to that."""
-        descriptions = {name: text for name, text in descriptions.items() if text not in INVALID_ARGUMENT}
+        descriptions = {
+            name: text for name, text in descriptions.items() if not IN_THE_OVERVIEW.fullmatch(f"{name}: {text}")
+        }
         names_by_function: dict[str, list[str]] = {}
         for name, text in descriptions.items():
             first_function = self._first_function.setdefault((name, text), function)
@@ -905,7 +952,7 @@ def api_page(page: ApiPage) -> str:
             parts.append(_function(f"{module}.{name}", _definition(value), value, described, level=2))
         else:
             parts.append(f"## {module}.{name}\n\n{PLAIN_VALUES[name]}\n")
-    return "\n".join(parts)
+    return SETTINGS_SECTION.sub(lambda match: f"[{match[1]}](../settings.md#{slug(match[1])})", "\n".join(parts))
 
 
 def _asyncio_section() -> str:
@@ -914,9 +961,9 @@ def _asyncio_section() -> str:
     classes = [_asyncio_class(name, getattr(aio, name)) for name in names if inspect.isclass(getattr(aio, name))]
     introduction = f"""## asyncio
 
-`kafkalite.aio` has the same classes, with the same parameters, results and errors. This section says which methods are
-awaited, and shows the signatures that differ, in which `...` stands for the parameters of the blocking method. Import
-records and serdes from `kafkalite`, and errors from `kafkalite.errors`.
+`kafkalite.aio` has the same classes, with the same parameters, results and errors. Their methods are awaited, except
+those that this section lists. It also shows the signatures that differ, in which `...` stands for the parameters of the
+blocking method. Import records and serdes from `kafkalite`, and errors from `kafkalite.errors`.
 
 {CANCELLATION} The
 [asyncio guide](../how-to/asyncio.md#cancellation) describes those methods.
@@ -950,6 +997,7 @@ def _asyncio_class(name: str, value: type) -> str:
     lists: dict[str, list[str]] = {"Awaited": [], "Iterated with `async for`": [], "Not awaited": []}
     for key, (node, member) in methods.items():
         lists[_how_it_is_used(node, member)].append(key)
+    del lists["Awaited"]
     lists["Only in the blocking API"] = [key for key in blocking_methods if key not in _members(value)]
     items = "".join(f"- {title}: {_code_list(keys)}.\n" for title, keys in lists.items() if keys)
     parts = [heading, *paragraphs, f"Compared with the blocking {link}:\n", items]
