@@ -120,7 +120,14 @@ def clock_skew_ms() -> int:
 
 
 def preallocate(fd: int, start: int, end: int) -> bool:
-    os.posix_fallocate(fd, start, end - start)
+    """Allocate [start, end), or return False if the file system cannot. glibc then emulates it, but musl does not."""
+    try:
+        os.posix_fallocate(fd, start, end - start)
+    except OSError as error:
+        interrupts.reraise()
+        if error.errno not in posix.UNSUPPORTED:
+            raise
+        return False
     return True
 
 

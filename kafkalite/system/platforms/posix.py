@@ -35,6 +35,8 @@ _STAT_BLOCK_BYTES: Final = 512
 _C_INT_BYTES: Final = 4
 _PERMISSION_BITS: Final = 0o777
 _CHMOD_LETTERS: Final = {os.R_OK: "r", os.W_OK: "w", os.X_OK: "X"}
+UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+"""The errors with which a system or a file system says that it lacks a call."""
 
 WAKES_THROUGH_PIPES = True
 OPEN_FILE_LIMIT = "the limit of open files (ulimit -n)"
@@ -67,7 +69,7 @@ def call_if_supported(name: str, *arguments: object, path: Path | None = None) -
         return True
 
     error_number = ctypes.get_errno()
-    if error_number in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
+    if error_number in UNSUPPORTED:
         return False
     filename = None if path is None else os.fspath(path)
     raise OSError(error_number, os.strerror(error_number), filename)

@@ -106,3 +106,40 @@ def test_a_single_file_works_with_larger_pages(tmp_path: Path, monkeypatch: pyte
 
 def test_interrupted_open_file_is_finalized_without_error() -> None:
     object.__new__(disk._Closer).__del__()
+
+
+def _refuse_fallocate(monkeypatch: pytest.MonkeyPatch, error_number: int) -> None:
+    def posix_fallocate(*_: int) -> None:
+        raise OSError(error_number, os.strerror(error_number))
+
+    monkeypatch.setattr(os, "posix_fallocate", posix_fallocate)
+
+
+@pytest.mark.skipif(not hasattr(os, "posix_fallocate"), reason="this platform allocates in another way")
+@pytest.mark.parametrize(("name", "error_number"), [("shop.klite", errno.EOPNOTSUPP), ("shop", errno.EINVAL)])
+def test_a_store_works_without_posix_fallocate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, error_number: int
+) -> None:
+    """musl returns the file system's error, where glibc writes the blocks itself."""
+    _refuse_fallocate(monkeypatch, error_number)
+    values = [os.urandom(100_000) for _ in range(12)]
+
+    for half in (values[:6], values[6:]):
+        with kafkalite.connect(tmp_path / name, segment_bytes=1 << 19, max_store_bytes=64 << 20) as store:
+            for value in half:
+                store.topic("orders").append(value)
+    with kafkalite.connect(tmp_path / name) as store:
+        store.backup(tmp_path / "backup.klite")
+
+    with kafkalite.connect(tmp_path / "backup.klite") as backup:
+        assert [record.value for record in backup.topic("orders").read()] == values
+
+
+@pytest.mark.skipif(not hasattr(os, "posix_fallocate"), reason="this platform allocates in another way")
+def test_a_full_disk_is_not_taken_for_a_lack_of_posix_fallocate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _refuse_fallocate(monkeypatch, errno.ENOSPC)
+
+    with (tmp_path / "file").open("wb") as file, pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        disk.preallocate(file.fileno(), 0, 4096)
