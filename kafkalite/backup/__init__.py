@@ -14,6 +14,9 @@ Modules:
 
     archive    the names and the format of a backup's objects
     bucket     reads and writes objects
+    clients    obstore's settings and time limits
+    failures   what a failed request means
+    forks      refuses a forked child in which obstore would hang
     shipper    decides what to upload next, and uploads it
     uploader   `Uploader`, which does that periodically
     restoring  `restore`

@@ -1,39 +1,40 @@
-"""Bucket: numbered objects under a URL. The only module that uses obstore, and the only one that sees credentials.
+"""Bucket: numbered objects under a URL.
 
-obstore's errors quote requests and responses, which can contain a signature or a token. So they are never chained, and
-only a sanitized summary is passed on.
+obstore's errors can contain a signature or a token, so they are never chained. `failures` translates them.
 """
 
-import os
 import re
+import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
-from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-from kafkalite.config import GIB, MIB
-from kafkalite.errors import AuthenticationError, BackupError, ConfigError, CorruptRecordError
+from kafkalite.backup.failures import Failure, UnsupportedRequestError
+from kafkalite.config import GIB, KIB, MIB
+from kafkalite.errors import BackupError, ConfigError, CorruptRecordError
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.extras import Extra
+from kafkalite.runtime.log import rarely
 from kafkalite.system import disk, permissions
 from kafkalite.system.access import FileAccess
+from kafkalite.system.backoff import Backoff
+from kafkalite.system.clock import Deadline
 
 with Extra("Continuous backup", "backup", error=ModuleNotFoundError):
     import obstore
     from obstore import exceptions
-    from obstore.store import LocalStore, from_url
+    from obstore.store import LocalStore
 
-T = TypeVar("T")
+    from kafkalite.backup import forks
+    from kafkalite.backup.clients import PROVIDERS, Clients
 
-PROVIDERS: Final = {"s3": "AWS", "gs": "GOOGLE", "az": "AZURE", "abfs": "AZURE", "abfss": "AZURE"}
-"""For each scheme, the prefix of its environment variables."""
-CLIENT_OPTIONS: Final = ("allow_http", "timeout", "connect_timeout", "proxy_url", "proxy_excludes")
-RETRIES: Final = 2
-"""Retries of one request. The uploader retries for as long as it runs."""
-REQUEST_TIMEOUT: Final = timedelta(seconds=120)
+BACKOFF: Final = Backoff(initial=0.2, factor=2, maximum=5)
+CHUNK_BYTES: Final = 16 * KIB
+"""A download receives at least this much at a time. It can resume, or stop, after each chunk."""
 BATCH: Final = 1000
 """Objects that one request lists or deletes."""
 MAX_OBJECT_BYTES: Final = GIB + 64 * MIB
@@ -41,11 +42,6 @@ MAX_OBJECT_BYTES: Final = GIB + 64 * MIB
 MAX_NUMBER: Final = 9 * 10**15
 """Names with higher numbers are foreign."""
 CONDITIONAL: Final = "conditional"
-_SECRET_VARIABLE: Final = re.compile(
-    r"(AWS|AZURE|GOOGLE|IDENTITY)_.*(KEY|SECRET|TOKEN|PASSWORD|HEADER).*", re.IGNORECASE
-)
-_CAUSE: Final = re.compile(r"(ConnectionRefused|ConnectionReset|TimedOut|InvalidCertificate|dns error)")
-_DENIED: Final = re.compile(r"status code: 40[13]\b")
 
 
 def name_of(directory: str, number: int) -> str:
@@ -58,42 +54,63 @@ def is_number(part: str) -> bool:
     return re.fullmatch(r"[0-9]{16}", part) is not None and int(part) <= MAX_NUMBER
 
 
-class Bucket:
-    """The objects under one URL. Requests raise `BackupError` or `AuthenticationError`."""
+class _Download:
+    """What has arrived of an object, over all attempts."""
 
-    def __init__(self, url: str, store_access: Callable[[], FileAccess] | None = None) -> None:
-        """New `file://` objects get the permissions of `store_access`, or else those that an uploader has given."""
+    def __init__(self) -> None:
+        self.chunks: list[bytes] = []
+        self.size = 0
+        self.max_size = 0
+        """The most that `size` has been."""
+
+    def add(self, chunk: bytes) -> None:
+        self.chunks.append(chunk)
+        self.size += len(chunk)
+        self.max_size = max(self.max_size, self.size)
+
+    def restart(self) -> None:
+        self.chunks.clear()
+        self.size = 0
+
+
+class Bucket:
+    """The objects under one URL. Requests raise `BackupError`, `AuthenticationError` or `ForkedError`."""
+
+    def __init__(
+        self, url: str, store_access: Callable[[], FileAccess] | None = None, *, retry_seconds: float = 0
+    ) -> None:
+        """New `file://` objects get the permissions of `store_access`, or else those that an uploader has given.
+
+        A request that fails for a temporary reason is repeated until it has made no progress for `retry_seconds`.
+        """
         _check_url(url)
         self._store_access = store_access
+        self._retry_seconds = retry_seconds
         self.url = url.rstrip("/")
         self._is_local = url.startswith("file:")
-        self._opened: Any = None
-        """obstore's store. For `file://` it is opened on first use, because the directory may not exist yet."""
+        self._clients = None if self._is_local else Clients(self.url)
+        self._directory: Any = None
+        """obstore's store for `file://`. It is opened on first use, because the directory may not exist yet."""
         self._is_checked = False
-        if self._is_local:
-            return
+        self._has_answered = False
+        self._closed = threading.Event()
 
-        _check_environment(PROVIDERS[url.partition(":")[0]])
-        try:
-            retry: Any = {"max_retries": RETRIES, "retry_timeout": REQUEST_TIMEOUT}
-            self._opened = from_url(self.url, client_options=_client_options(url), retry_config=retry)
-        except (exceptions.BaseError, ValueError) as error:
-            problem = sanitized(str(error))
-        else:
-            return
-        # This is raised outside the `except` block, so that obstore's error does not become its context.
-        raise ConfigError(
-            f"cannot use {self.url}: {problem}: check the URL and the storage provider's environment variables"
-        )
+    def close(self) -> None:
+        """Make the downloads and retries of other threads end soon."""
+        self._closed.set()
 
-    def _store(self, *, create: bool = False) -> Any:
-        if self._opened is None:
+    def _store(self, *, create: bool = False, upload_bytes: int | None = None) -> Any:
+        """Return obstore's store for a request. `upload_bytes` is the size of its body, if it has one."""
+        if self._clients is not None:
+            return self._clients.reading if upload_bytes is None else self._clients.uploading(upload_bytes)
+
+        if self._directory is None:
             root = Path(url2pathname(urlsplit(self.url).path)).resolve()
             if create:
                 disk.make_directory(root.resolve(), 0o700)
                 disk.flush_directory(root.parent)
-            self._opened = LocalStore(root, automatic_cleanup=True)
-        return self._opened
+            self._directory = LocalStore(root, automatic_cleanup=True)
+        return self._directory
 
     def _refuse_links(self, name: str) -> None:
         """Refuse symbolic links inside a `file://` directory, which obstore would follow. The root may be a link."""
@@ -101,19 +118,47 @@ class Bucket:
             root = Path(url2pathname(urlsplit(self.url).path))
             disk.refuse_links(root / name, *(root / directory for directory in Path(name).parents[:-1]))
 
-    def _request(self, what: str, call: Callable[[], T]) -> T:
-        """Return the result of a call of obstore, and translate its errors. `what` names the action, as in `get NAME`.
+    def _request[T](self, what: str, call: Callable[[], T], progress: Callable[[], int] = lambda: 0) -> T:
+        """Return the result of a call of obstore, after retries. `what` names the action, as in `get NAME`.
 
-        A fault point is a place at which tests can inject a failure.
+        The time for retries restarts whenever the result of `progress` changes.
         """
+        last_progress = None
+        deadline = Deadline(None)
+        attempts = 0
+        while isinstance(outcome := self._attempt(what, call), Failure):
+            if progress() != last_progress:
+                last_progress = progress()
+                deadline = Deadline(self._retry_seconds)
+                attempts = 0
+            attempts += 1
+
+            error = outcome.error(self.url, what)
+            if deadline.passed() or not self._may_recover(outcome):
+                raise error
+            rarely.warning("%s failed to %s, which will be tried again: %s", self.url, what, outcome.summary)
+            if self._closed.wait(BACKOFF.delay(attempts)):
+                raise error
+        return outcome
+
+    def _may_recover(self, failure: Failure) -> bool:
+        if self._is_local or failure.is_permanent or self._closed.is_set():
+            return False
+        # An address that has never answered is more likely a mistake than an outage.
+        return self._has_answered
+
+    def _attempt[T](self, what: str, call: Callable[[], T]) -> T | Failure:
+        """Call obstore once. A fault point is a place at which tests can inject a failure."""
+        forks.check_usable()
         disk.fault_point(f"bucket {what}")
         try:
             result = call()
-        except (exceptions.BaseError, OSError, ValueError) as error:
+        except (exceptions.BaseError, OSError, ValueError, NotImplementedError) as error:
             interrupts.reraise()
-            has_denial_type = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
-            is_denied = has_denial_type or _DENIED.search(str(error)) is not None
-            problem = sanitized(str(error))
+            failure = Failure.of(error)
+            if failure.status is not None:
+                self._has_answered = True
+            return failure
         except BaseException as error:
             # A panic of obstore's Rust code is recognized by name, because its class cannot be imported.
             if type(error).__name__ != "PanicException":
@@ -121,24 +166,17 @@ class Bucket:
             raise ConfigError(
                 f"{self.url} cannot be used to {what}: check the storage provider's environment variables"
             ) from None
-        else:
-            disk.fault_point(f"bucket answered {what}")
-            return result
 
-        # These are raised outside the `except` block, so that obstore's error does not become their context.
-        if is_denied:
-            raise AuthenticationError(
-                f"{self.url} refused to {what}: {problem}: check the credentials in the environment, and that they may "
-                "list, read, write and delete objects"
-            )
-        raise BackupError(f"{self.url} failed to {what}: {problem}: check that the bucket exists and is reachable")
+        self._has_answered = True
+        disk.fault_point(f"bucket answered {what}")
+        return result
 
     def create(self, name: str, data: bytes) -> bool:
         """Store an object durably, unless its name is taken; return whether it was stored."""
 
         def put() -> bool:
             try:
-                obstore.put(self._store(), name, data, mode="create", use_multipart=False)
+                obstore.put(self._store(upload_bytes=len(data)), name, data, mode="create", use_multipart=False)
                 return True  # noqa: TRY300  (the outcome of the call)
             except exceptions.AlreadyExistsError, exceptions.PreconditionError:
                 return False
@@ -156,7 +194,7 @@ class Bucket:
             return is_new
 
         self._refuse_links(name)
-        is_stored = self._request(f"put {name}", put_file if self._is_local else put)
+        is_stored = self._request(f"put {name}", put_file if self._is_local else lambda: _interruptibly(put))
         if self._is_local:
             _flush(Path(self._store().prefix), name)
         return is_stored
@@ -169,10 +207,14 @@ class Bucket:
         return disk.access_of(first_object if first_object.exists() else root)
 
     def check_conditional_writes(self) -> None:
-        """Raise `ConfigError` if the server overwrites an object that `create` must keep. One success is enough."""
+        """Raise `ConfigError` unless the server keeps an object that `create` must keep. One success is enough."""
         if self._is_checked:
             return
-        if self.create(CONDITIONAL, b"first") and self.create(CONDITIONAL, b"second"):
+        try:
+            is_overwritten = self.create(CONDITIONAL, b"first") and self.create(CONDITIONAL, b"second")
+        except UnsupportedRequestError as error:
+            raise ConfigError(f"a backup needs conditional writes (If-None-Match), but {error}") from None
+        if is_overwritten:
             raise ConfigError(
                 f"{self.url} ignores conditional writes (If-None-Match), so uploaders could overwrite each other's "
                 "objects: upgrade its server, or use another one"
@@ -181,18 +223,40 @@ class Bucket:
 
     def get(self, name: str) -> bytes | None:
         """Return an object's bytes; None if there is no such object. Raises `CorruptRecordError` if it is huge."""
+        download = _Download()
 
         def get() -> bytes | None:
-            with suppress(FileNotFoundError, exceptions.NotFoundError):
-                response = obstore.get(self._store(), name)
-                size = response.meta["size"]
-                if size > MAX_OBJECT_BYTES:
-                    raise CorruptRecordError(f"{self.url}/{name} has {size} bytes, more than an uploader writes")
-                return response.bytes().to_bytes()
-            return None
+            try:
+                return self._receive(name, download)
+            except (FileNotFoundError, exceptions.NotFoundError) as error:
+                if Failure.of(error).is_missing_bucket:
+                    raise
+                return None
 
         self._refuse_links(name)
-        return self._request(f"get {name}", get)
+        return self._request(f"get {name}", get, lambda: download.max_size)
+
+    def _receive(self, name: str, download: _Download) -> bytes:
+        """Receive what a download lacks, and return the whole object. Objects never change, so the parts match."""
+        options: Any = {"range": {"offset": download.size}} if download.size else None
+        try:
+            response = obstore.get(self._store(), name, options=options)
+        except exceptions.BaseError as error:
+            if "non-partial response" in str(error):  # The server ignores ranges.
+                download.restart()
+            raise
+
+        size = response.meta["size"]
+        if size > MAX_OBJECT_BYTES:
+            raise CorruptRecordError(f"{self.url}/{name} has {size} bytes, more than an uploader writes")
+        if self._is_local:
+            return response.bytes().to_bytes()  # obstore streams a file three times slower.
+
+        for chunk in response.stream(CHUNK_BYTES):
+            download.add(bytes(chunk))
+            if self._closed.is_set():
+                raise BackupError("the download was canceled")
+        return b"".join(download.chunks)
 
     def sizes(self, directory: str, first: int = 0) -> dict[int, int]:
         """Return the size of each object in a directory by its number, in order, from number `first` on."""
@@ -212,48 +276,56 @@ class Bucket:
 
         # A file system lists in any order, so all of its names are sorted as one page.
         page_size = 2**31 if self._is_local else BATCH
-        stream = obstore.list(self._store(), directory, offset=after, chunk_size=page_size)
-        while page := self._request(f"list {directory}", lambda: next(stream, None)):
-            yield sorted((metadata["path"], metadata["size"]) for metadata in page)
+        stream = None
+
+        def next_page() -> list[tuple[str, int]]:
+            nonlocal stream
+            # A listing that has failed would seem to be at its end, so it is kept only after a success.
+            listing = stream or obstore.list(self._store(), directory, offset=after, chunk_size=page_size)
+            stream = None
+            objects = next(listing, [])
+            stream = listing
+            return sorted((metadata["path"], metadata["size"]) for metadata in objects)
+
+        while page := self._request(f"list {directory}", next_page):
+            after, _ = page[-1]
+            yield page
             if len(page) < page_size:
                 return
 
     def _exists(self) -> bool:
         with interrupts.suppress(exceptions.BaseError, OSError):
             self._store()
-        return self._opened is not None
+        return self._directory is not None
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete objects, if they exist."""
+        request_bytes = sum(len(self.url) + len(name) for name in names)
 
         def delete() -> None:
             with suppress(FileNotFoundError, exceptions.NotFoundError):
-                obstore.delete(self._store(), names)
+                obstore.delete(self._store(upload_bytes=request_bytes), names)
 
         for name in names:
             self._refuse_links(name)
         self._request(f"delete {names[0]}", delete)
 
 
-def _check_environment(provider: str) -> None:
-    """Refuse the values at which obstore panics. They are not quoted, because they may be secrets."""
-    for name, value in os.environ.items():
-        if not name.startswith(f"{provider}_") or not value:
-            continue
-        if re.search(r"_ENDPOINT(_URL(_S3)?)?$", name) and not re.fullmatch(r"https?://\S+", value):
-            raise ConfigError(f"{name} is not a URL: it must begin with https:// or http://, and have no spaces")
-        if re.search(r"_(KEY_ID|ACCESS_KEY|TOKEN|REGION|ACCOUNT_NAME)$", name) and not value.isprintable():
-            raise ConfigError(f"{name} contains a line break or another control character: remove it")
+def _interruptibly[T](call: Callable[[], T]) -> T:
+    """Return `call()`, but let Ctrl-C end the wait. Python handles no signal while its main thread is in obstore."""
+    if threading.current_thread() is not threading.main_thread():
+        return call()
 
+    outcome = Future[T]()
 
-def _client_options(url: str) -> Any:
-    """Return the HTTP options: once it is given any, obstore ignores variables such as AWS_ALLOW_HTTP."""
-    prefix = PROVIDERS[url.partition(":")[0]]
-    options: dict[str, Any] = {"timeout": REQUEST_TIMEOUT}
-    for name in CLIENT_OPTIONS:
-        if value := os.environ.get(f"{prefix}_{name.upper()}"):
-            options[name] = value
-    return options
+    def run() -> None:
+        try:
+            outcome.set_result(call())
+        except BaseException as error:  # noqa: BLE001  (the caller raises it)
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, name="kafkalite-upload", daemon=True).start()
+    return outcome.result()
 
 
 def _flush(root: Path, name: str) -> None:
@@ -283,16 +355,3 @@ def _check_url(url: str) -> None:
         )
     if scheme == "file" and (urlsplit(url).netloc or not rest.strip("/")):
         raise ConfigError("a file:// URL needs the absolute path of a directory, as in 'file:///mnt/backups/shop'")
-
-
-def sanitized(text: str) -> str:
-    """Return the summary of an obstore error, without the response's body, parameters of URLs, and known secrets."""
-    for name, value in os.environ.items():
-        if len(value) > 3 and _SECRET_VARIABLE.fullmatch(name):
-            text = text.replace(value, "***")
-    code = re.search(r"<Code>(\w+)</Code>", text) or _CAUSE.search(text)
-    summary = re.split(r"\n|<|\{", text, maxsplit=1)[0]
-    summary = re.sub(r"\?\S*|(?<=://)[^/\s]*@", "", summary).strip(" :\ufeff")
-    if summary.endswith("builder error"):
-        summary += " (an http:// endpoint needs AWS_ALLOW_HTTP=true)"
-    return f"{summary} ({code[1]})" if code else summary

@@ -34,6 +34,8 @@ from kafkalite.system.clock import now_ms
 
 DOWNLOADS: Final = 8
 """Objects that are downloaded at the same time, and held in memory. They are decompressed one at a time."""
+RETRY_SECONDS: Final = 120
+"""How long a request is repeated without progress, if the bucket is busy or the connection fails."""
 UNCLAIMED_TOKENS: Final = 4096
 """A restore takes one of this many tokens at random if it cannot write to the bucket, or is the first to claim one."""
 NEVER: Final = 2**63
@@ -74,7 +76,8 @@ def restore(
         StoreExistsError: `path` exists.
         StoreNotFoundError: The URL has no complete snapshot, or none from before `until`.
         CorruptRecordError: An object is missing or damaged. The message has the latest `until` that avoids it.
-        BackupError: The object storage failed or did not answer.
+        BackupError: The bucket does not exist or is unreachable, or a request has kept failing for two minutes.
+        ForkedError: This process was forked after its parent had used a continuous backup or obstore.
         AuthenticationError: The object storage refused the credentials.
         StoreFullError: The disk is full.
         ConfigError: The URL or `until` is not valid, or the uploader's clock was wrong near `until`.
@@ -84,17 +87,17 @@ def restore(
     if clock not in (None, "ahead", "behind"):
         raise ConfigError(f'clock={clock!r} is not valid: pass "ahead", "behind" or None')
 
-    bucket = Bucket(url)
     until_ms = NEVER if until is None else (until - EPOCH) // MILLISECOND
-    job = _Restore(bucket, _Cutoff(bucket, until_ms, clock), progress)
-    numbers = list(bucket.sizes(GENERATIONS))
-    for number in reversed(numbers):
-        try:
-            if report := job.run(number, os.fspath(path), check_progress):
-                return report
-        except _DamagedSnapshotError as error:
-            log().warning("%s: trying an older snapshot", str(error))
-            job.damage = job.damage or str(error)
+    with contextlib.closing(Bucket(url, retry_seconds=RETRY_SECONDS)) as bucket:
+        job = _Restore(bucket, _Cutoff(bucket, until_ms, clock), progress)
+        numbers = list(bucket.sizes(GENERATIONS))
+        for number in reversed(numbers):
+            try:
+                if report := job.run(number, os.fspath(path), check_progress):
+                    return report
+            except _DamagedSnapshotError as error:
+                log().warning("%s: trying an older snapshot", str(error))
+                job.damage = job.damage or str(error)
 
     if job.damage:
         raise CorruptRecordError(f"{job.damage}, and there is no older snapshot: nothing was restored")

@@ -7,7 +7,9 @@ from math import inf
 from typing import Final, Self
 
 from kafkalite.api.store import Store, check_writable, engine_of
+from kafkalite.backup import forks
 from kafkalite.backup.bucket import Bucket
+from kafkalite.backup.failures import RejectedError
 from kafkalite.backup.shipper import MIN_RETENTION, Policy, Shipper
 from kafkalite.errors import (
     AuthenticationError,
@@ -15,6 +17,7 @@ from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
     ConfigError,
+    ForkedError,
     KafkaliteError,
     NotLeaderError,
     StoreGoneError,
@@ -32,6 +35,8 @@ MAX_BACKOFF: Final = 30.0
 ROLE_SECONDS: Final = 0.1
 """How often the uploader of a replica checks for a change of leader."""
 FATAL: Final = (BackupConflictError, ClosedError, ConfigError, StoreGoneError, StoreVersionError)
+MISCONFIGURED: Final = (AuthenticationError, ConfigError, RejectedError)
+"""The errors that stop an uploader at its first contact with the bucket."""
 
 
 class Uploader:
@@ -75,6 +80,7 @@ class Uploader:
 
         self._engine = engine = engine_of(store, "A continuous backup")
         check_writable(store)
+        engine.check_open()  # In a forked child, this reopens the store.
         self._bucket = Bucket(url, lambda: engine.current_location().access())
         self._outage = Outage(f"the backup {self._bucket.url}")
         self._interval = interval
@@ -86,8 +92,8 @@ class Uploader:
         self._thread: threading.Thread | None = None
         self._closing = Deadline(None)
         """When to give up the last upload. It never passes before `close` is called."""
-        self._process = disk.process_id()
-        """In a forked child, which does not have the thread, `close` does nothing."""
+        self._process: int | None = None
+        """The process that has used this uploader. A forked child has no thread, and may have a held lock."""
         self._error: Exception | None = None
         self._refusal = ""
         self._role: tuple[bool, int] | None = None
@@ -106,7 +112,9 @@ class Uploader:
                 or its server ignores conditional writes.
             CorruptRecordError: The store is damaged, or the cleaner freed segments before they were uploaded.
             NotLeaderError: The store is a replica, and this process is not its leader.
+            ForkedError: This process was forked after its parent had used a continuous backup or obstore.
         """
+        self._prepare()
         if self._engine.is_following:
             raise NotLeaderError(
                 f"{self._engine.place.path} is a replica, and only the leader uploads: pass --backup to "
@@ -119,25 +127,27 @@ class Uploader:
     def start(self) -> None:
         """Upload in a background thread until `close`. Failures are logged and retried, also if the bucket is down now.
 
-        Waits up to five seconds for the bucket's first answer, to report a wrong configuration.
+        Waits up to five seconds for the bucket's first answer, to report a wrong configuration. If that answer comes
+        later, it stops the uploader, and `close` raises the error.
 
         Raises:
-            AuthenticationError: The object storage refused the credentials.
+            AuthenticationError: The object storage refused the credentials, or their token has expired.
+            BackupError: The bucket does not exist, is in another region, or rejects the requests for another reason.
             ConfigError: The URL has the backup of another store, or has advanced since this one was restored from it,
-                or its server ignores conditional writes.
+                or its server lacks conditional writes.
             ConcurrentUseError: The uploader was already started.
+            ForkedError: This process was forked after its parent had used a continuous backup or obstore.
         """
+        self._prepare()
         if self._thread is not None:
             raise ConcurrentUseError(f"the uploader to {self._bucket.url} was already started: create another one")
 
         first_answer = Future[Exception | None]()
         self._thread = threading.Thread(target=self._run, args=(first_answer,), name="kafkalite-backup", daemon=True)
         self._thread.start()
-        if not wait([first_answer], START_SECONDS).done:
-            return
-
-        error = first_answer.result()
-        if isinstance(error, AuthenticationError | ConfigError):
+        wait([first_answer], START_SECONDS)
+        is_late = first_answer.cancel()
+        if not is_late and (error := first_answer.result()):
             self._stopping.set()
             self._thread.join()
             raise error
@@ -164,6 +174,7 @@ class Uploader:
         Raises:
             BackupConflictError: The uploader had stopped, because another one writes to the URL.
             ConfigError: The uploader had stopped, because the URL has the backup of another store.
+            KafkaliteError: An error of `start`, if the bucket's first answer came too late for that call.
         """
         clock.check_timeout(timeout)
         if self._thread is None or self._stopping.is_set() or self._process != disk.process_id():
@@ -183,6 +194,7 @@ class Uploader:
 
         Call it after `close`.
         """
+        self._claim_process()
         with self._stepping:
             self._shipper.release()
 
@@ -195,6 +207,21 @@ class Uploader:
 
     def __repr__(self) -> str:
         return f"<Uploader of {self._engine.place.path} to {self._bucket.url}>"
+
+    def _prepare(self) -> None:
+        """Make sure that this process can upload. Raises `ForkedError` or `ClosedError`."""
+        self._claim_process()
+        forks.check_usable()
+        self._engine.check_open()
+
+    def _claim_process(self) -> None:
+        """Make this process the one that uses the uploader. Raises `ForkedError` if its parent already is."""
+        if self._process not in (None, disk.process_id()):
+            raise ForkedError(
+                f"the uploader to {self._bucket.url} was used before a fork, and belongs to the parent process: use it "
+                "there. It uploads the commits of all processes"
+            )
+        self._process = disk.process_id()
 
     def _step(self) -> bool:
         """Return whether nothing is left to do. A replica keeps trying: a conflict may mean a change of leader."""
@@ -240,24 +267,37 @@ class Uploader:
                 if deadline.passed() or self._current_role() != self._role:
                     return
 
-    def _first_contact(self) -> Exception | None:
-        """Contact the bucket once, so that `start` can report a wrong configuration. Return the error, if any."""
+    def _find_misconfiguration(self) -> Exception | None:
+        """Contact the bucket once, and return its error if that shows a wrong configuration."""
+        is_replica = bool(self._engine.replica.id)
         try:
             with self._stepping:
-                is_replica = bool(self._engine.replica.id)
                 if is_replica:
                     # Only the leader uploads. This host may not be the leader, so it only tests the bucket.
-                    with contextlib.suppress(AuthenticationError):  # a host keeps running, and its leader retries
-                        self._bucket.check_conditional_writes()
+                    self._bucket.check_conditional_writes()
                 else:
                     self._shipper.resume()
-        except Exception as error:  # noqa: BLE001  (`start` decides)
+        except MISCONFIGURED as error:
+            if is_replica and isinstance(error, AuthenticationError):
+                # Credentials expire on all hosts at once, and that must not keep them from restarting.
+                log().warning("this host cannot make the backup when it leads: %s", str(error))
+                return None
+            disk.release_files(error)
             return error
+        except Exception as error:  # noqa: BLE001  (the first step repeats the attempt, and reports its failure)
+            log().debug("the first contact with the backup %s failed: %s", self._bucket.url, str(error))
         return None
 
     def _run(self, first_answer: Future[Exception | None]) -> None:
-        first_answer.set_result(self._first_contact())
-        self._follow()
+        self._error = self._error or self._find_misconfiguration()
+        is_awaited = first_answer.set_running_or_notify_cancel()
+        if is_awaited:
+            first_answer.set_result(self._error)
+
+        if self._error is None:
+            self._follow()
+        elif not is_awaited:
+            self._report(self._error)
         if self._shipper.is_untried:
             # Without this, the store would report the lag of a mistyped URL forever.
             with interrupts.suppress(KafkaliteError, OSError):

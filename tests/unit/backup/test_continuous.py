@@ -14,7 +14,7 @@ import kafkalite
 from kafkalite import TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.backup import Uploader, restore, shipper
-from kafkalite.backup.bucket import sanitized
+from kafkalite.backup.failures import sanitized
 from kafkalite.errors import (
     BackupConflictError,
     BackupError,
