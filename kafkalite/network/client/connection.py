@@ -35,12 +35,19 @@ from kafkalite.formats.codec.message import decode, encode
 from kafkalite.network.client import sasl
 from kafkalite.network.protocol.api import Api
 from kafkalite.network.protocol.apis.admin import ADMIN
-from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest, versions_by_key
 from kafkalite.network.protocol.apis.commit import COMMIT, CommitRequest
 from kafkalite.network.protocol.apis.find_coordinator import FIND_COORDINATOR, FindCoordinatorRequest
 from kafkalite.network.protocol.apis.lookup import LOOKUP
 from kafkalite.network.protocol.apis.metadata import METADATA, MetadataRequest
 from kafkalite.network.protocol.apis.offset_fetch import OFFSET_FETCH, OffsetFetchRequest
+from kafkalite.network.protocol.apis.release import (
+    RELEASE,
+    UNNAMED_RELEASE,
+    NeededVersion,
+    ReleaseRequest,
+    side_to_upgrade,
+)
 from kafkalite.network.protocol.apis.sasl_authenticate import SASL_AUTHENTICATE, SaslAuthenticateRequest
 from kafkalite.network.protocol.apis.sasl_handshake import SASL_HANDSHAKE, SaslHandshakeRequest
 from kafkalite.network.protocol.apis.share import SHARE
@@ -281,7 +288,7 @@ class ClusterConnection:
             AuthenticationError: The credentials are wrong, or the broker's certificate is not trusted.
             KafkaTimeoutError: No broker responded within `timeout` seconds.
         """
-        return _offered_versions(self.call_any(API_VERSIONS, ApiVersionsRequest(), 0, timeout))
+        return versions_by_key(self.call_any(API_VERSIONS, ApiVersionsRequest(), 0, timeout).api_keys)
 
     def call_any(self, api: Api, request: Struct, version: int, timeout: float | None = DEFAULT_TIMEOUT) -> Any:
         """Send an idempotent request to any broker of kafkalite or Apache Kafka. Raises as `versions` does."""
@@ -485,14 +492,10 @@ class ClusterConnection:
                 link = self._open(leader, deadline)
 
             versions = link.call(API_VERSIONS, ApiVersionsRequest(), deadline, silence=SETUP_TIMEOUT)
-            offered = _offered_versions(versions)
+            offered = versions_by_key(versions.api_keys)
             if COMMIT.key not in offered:
                 raise UnsupportedError(f"{self.bootstrap} is not a kafkalite server, which this operation requires")
-            if any(api.last not in offered.get(api.key, ()) for api in EXTENSIONS):
-                raise UnsupportedError(
-                    f"{self.bootstrap} runs another version of kafkalite, whose extension APIs this client "
-                    f"({__version__}) cannot use: install the same version on both"
-                )
+            self._check_release(link, offered, deadline)
 
             # A request without commits returns the leader's epoch and limits.
             report = link.call(COMMIT, CommitRequest(commits=()), deadline, COMMIT.last)
@@ -506,6 +509,22 @@ class ClusterConnection:
         link.leader = LeaderInfo(report.leader_epoch, report.max_commit_bytes, report.max_request_bytes)
         self.leader = link.leader
         return link
+
+    def _check_release(self, link: BrokerLink, offered: Mapping[int, range], deadline: Deadline) -> None:
+        """Raise `UnsupportedError` unless a kafkalite server has the extension APIs in this client's versions."""
+        needed = [NeededVersion(api_key=api.key, version=api.last) for api in EXTENSIONS]
+        side = side_to_upgrade(needed, offered)
+        if not side:
+            return
+
+        release = UNNAMED_RELEASE
+        if RELEASE.key in offered:
+            request = ReleaseRequest(release=__version__, needed=needed)
+            release = link.call(RELEASE, request, deadline, silence=SETUP_TIMEOUT).release
+        raise UnsupportedError(
+            f"the server at {self.bootstrap} runs kafkalite {release:.40}, which cannot work with this client's "
+            f"kafkalite {__version__}: upgrade the {side}"
+        )
 
     def open_coordinator(self, key: str, deadline: Deadline, key_type: int = GROUP_KEY) -> BrokerLink:
         """Open a link to the coordinator of a group or a transactional id in any Kafka cluster. Raises `OSError`.
@@ -637,11 +656,6 @@ class Retries:
                 f"{self._connection.bootstrap} did not respond in time ({self.error}): check the address, "
                 "security_protocol and the credentials, and that the cluster has a leader"
             )
-
-
-def _offered_versions(response: Any) -> dict[int, range]:
-    """Return the versions of each API in an ApiVersions response, by key."""
-    return {api.api_key: range(api.min_version, api.max_version + 1) for api in response.api_keys}
 
 
 def _seconds(deadline: Deadline, limit: float) -> float:

@@ -17,12 +17,14 @@ from kafkalite.config import KIB
 from kafkalite.errors import AuthenticationError, InvalidRequestError, KafkaliteError, UnsupportedError
 from kafkalite.formats.codec.message import Chunk
 from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
+from kafkalite.network.protocol.extension import FIRST_KEY
 from kafkalite.network.protocol.request_header import decode_header
 from kafkalite.network.server import forwarding
 from kafkalite.network.server.apis import ENDPOINTS
 from kafkalite.network.server.broker import Broker
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.endpoint import Endpoint
+from kafkalite.network.server.extensions import log_other_release
 from kafkalite.network.server.faults import Injection
 from kafkalite.network.server.limits import without_repeats
 from kafkalite.network.server.request_stream import SIZE, RequestStream
@@ -114,6 +116,9 @@ class ClientConnection:
         api = endpoint.api
         is_known_version = api.has_version(version)
         if not is_known_version and api is not API_VERSIONS:
+            if api.key >= FIRST_KEY:  # The client has not checked the versions first.
+                age, side = ("an earlier", "client") if version < api.first else ("a later", "server")
+                log_other_release(self._stream.peer_address[0], f"{age} release of kafkalite", side)
             raise UnsupportedError(
                 f"it sent {api.request.__name__} {version}, but this server supports only versions {api.first} to "
                 f"{api.last}"

@@ -19,6 +19,8 @@ from kafkalite.network.protocol.extension import ErrorDetails
 from kafkalite.network.server.call import Call
 from kafkalite.network.server.error_code import RefusalError, code_of
 from kafkalite.network.server.security.permissions import AUTHORIZATION_ERRORS
+from kafkalite.runtime.log import rarely
+from kafkalite.version import __version__
 
 MAX_MESSAGE_LENGTH: Final = 2000
 """Characters of an error message, which may quote a key."""
@@ -65,6 +67,17 @@ def failure_of(error: KafkaliteError, call: Call) -> ErrorDetails:
         expected=expected,
         actual=actual,
         error_message=message.encode(errors="replace").decode(),
+    )
+
+
+def log_other_release(host: str, release: str, side_to_upgrade: str) -> None:
+    """Warn of a `kafka://` client that cannot use this server. `side_to_upgrade` is "client" or "server"."""
+    rarely.warning(
+        "a client at %s runs %s, which cannot work with this server's kafkalite %s: upgrade the %s",
+        host,
+        release,
+        __version__,
+        side_to_upgrade,
     )
 
 

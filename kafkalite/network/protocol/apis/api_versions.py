@@ -56,3 +56,8 @@ class ApiVersionsResponse(Struct):
 
 
 API_VERSIONS = Api(18, ApiVersionsRequest, ApiVersionsResponse, first=0, last=4, flexible=3)
+
+
+def versions_by_key(apis: Sequence[ApiVersion]) -> dict[int, range]:
+    """Return the versions of each API, by its key."""
+    return {api.api_key: range(api.min_version, api.max_version + 1) for api in apis}

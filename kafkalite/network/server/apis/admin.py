@@ -38,6 +38,7 @@ from kafkalite.storage.access.users import first_credentials
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system.loop.threads import MAINTENANCE, READS, SCANS
 from kafkalite.system.network import host_and_port
+from kafkalite.version import __version__
 
 _PUBLIC_SETTINGS: Final = [name for name, setting in config.SETTINGS["topic"].items() if setting.is_public]
 
@@ -79,7 +80,8 @@ def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
     A method that changes a topic returns the topic's new state, so that the client can update its own.
     """
     if method is None:
-        raise UnsupportedError(f"this server does not have the method {repr(request.method)[:MAX_QUOTED]}: upgrade it")
+        name = repr(request.method)[:MAX_QUOTED]
+        raise UnsupportedError(f"this server runs kafkalite {__version__}, which lacks the method {name}: upgrade it")
 
     signature = signature_of(method.declaration)
     sent = signature.decode_arguments(request.arguments)

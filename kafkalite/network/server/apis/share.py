@@ -48,6 +48,7 @@ from kafkalite.storage.access.quotas import CONSUMER
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import COMMITS, READS, SCANS
 from kafkalite.system.loop.waiting import NothingYet, nothing_yet
+from kafkalite.version import __version__
 
 MAX_RECORDS: Final = 4096
 MAX_BYTES: Final = 4 * MIB
@@ -281,7 +282,9 @@ def _acknowledge_for(request: ShareRequest, call: Call) -> ShareResponse:
 def _inspect(request: ShareRequest, call: Call) -> ShareResponse:
     """Answer END_OFFSETS, LAG or DESCRIBE, with a member that does not join the group."""
     if request.action not in (ShareAction.END_OFFSETS, ShareAction.LAG, ShareAction.DESCRIBE):
-        raise UnsupportedError(f"this server does not have the action {request.action} of the Share API: upgrade it")
+        raise UnsupportedError(
+            f"this server runs kafkalite {__version__}, whose Share API lacks the action {request.action}: upgrade it"
+        )
     member = LocalShareMember(call.broker.engine, _config(request, call))
     if request.action == ShareAction.DESCRIBE:
         return ShareResponse(partitions=[_partition_state(state) for state in member.describe()])
