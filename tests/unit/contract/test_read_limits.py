@@ -169,7 +169,7 @@ def test_no_record_is_skipped_or_repeated_with_little_memory(
     store: Store, target: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if target.startswith("kafka://"):
-        monkeypatch.setattr("kafkalite.network.client.kafka.member.MAX_KEPT_BYTES", 100_000)
+        monkeypatch.setattr("kafkalite.network.client.kafka.member.delivery.MAX_KEPT_BYTES", 100_000)
     else:
         monkeypatch.setattr("kafkalite.local.groups.assignment.MAX_CACHED_BYTES", 100_000)
     rng = random.Random(seed)

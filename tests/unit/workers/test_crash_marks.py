@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kafkalite.network.client.kafka.member import KafkaMember
+from kafkalite.network.client.kafka.member.member import KafkaMember
 from kafkalite.workers.crash_marks import CrashMark
 
 
@@ -19,6 +19,7 @@ def test_bytes_after_a_mark_are_ignored(suffix: bytes) -> None:
         def metadata(self) -> str:
             return (str(mark).encode() + suffix).decode()
 
-    member = Mock(_committed_offsets=Mock(return_value=[CommittedOffset()]))
+    member = Mock()
+    member._client.committed_offsets.return_value = [CommittedOffset()]
 
     assert CrashMark.parse(*KafkaMember.committed_metadata(member, ("jobs", 0))) == mark

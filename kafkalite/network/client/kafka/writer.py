@@ -7,6 +7,9 @@ calls keep their order.
 If the commit of a transaction times out, it is in doubt: its client is kept, and repeats the commit before any later
 one.
 
+Kafka forgets a transactional id that is idle for `transactional.id.expiration.ms`, and then refuses the next
+transaction, without storing anything. That one is repeated with a new claim, unless another producer has the id by now.
+
 A broker accepts any sequence from a producer that it does not know (KAFKA-15591). So if it refuses the first batch, as
 it does while it creates a partition, it may accept the second one. librdkafka concludes that both were stored, and
 reports the lost records as delivered, without offsets. Therefore a client sends its first record for a partition
@@ -33,16 +36,20 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     ProducerFencedError,
     SequenceError,
+    StorePermissionError,
+    UnknownTransactionalIdError,
 )
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.batch import opened
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.model import GroupMetadata
+from kafkalite.network.client.connection import ClusterConnection
 from kafkalite.network.client.failure import PURGED, client_code, failure, unsupported
 from kafkalite.network.client.kafka.cluster import ConsumerClient, KafkaCluster, ProducerClient
 from kafkalite.network.client.kafka.hanging_calls import returns_within
-from kafkalite.network.client.kafka.member import KafkaMember
+from kafkalite.network.client.kafka.member.member import KafkaMember
+from kafkalite.network.client.kafka.transactional_ids import is_claimed
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 
@@ -62,6 +69,8 @@ BATCH_OVERHEAD: Final = 61
 RECORD_OVERHEAD: Final = 32
 HEADER_OVERHEAD: Final = 10
 """The maximum bytes that Kafka's format adds to a record batch, to a record, and to a header."""
+CONSEQUENCES: Final = frozenset({*PURGED, client_code("STATE"), client_code("FATAL")})
+"""The errors of records that failed only because their client or their transaction had failed."""
 
 
 class _Sent:
@@ -71,6 +80,10 @@ class _Sent:
         self.topic = topic
         self.partition = partition
         self.columns = columns
+        self.reset()
+
+    def reset(self) -> None:
+        """Count all records as unsent."""
         self.offsets: list[int] = []
         self.errors: list[KafkaError] = []
         self.timestamp_ms = -1
@@ -128,6 +141,8 @@ class _Client:
         """The fork count when the client was created. A forked child has a higher one, and must not use the client."""
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
+        self._fatal_error: KafkaError | None = None
+        self._is_transactional = transactional_id is not None
         self.is_fenced = False
         """Whether another producer has claimed its transactional id."""
         self.resolving = threading.Lock()
@@ -276,8 +291,26 @@ class _Client:
         """Send the queued records, and run the callbacks of the delivery reports that arrive within `POLL_SECONDS`."""
         try:
             self.producer.flush(POLL_SECONDS)
-        except KafkaException:  # a fatal error is raised once, by any call; the records still get their reports
+        except (
+            KafkaException
+        ) as error:  # a fatal error is raised once, by any call; the records still get their reports
+            self._fatal_error = error.args[0]
             self.is_broken = True
+
+    def root_cause(self) -> KafkaError | None:
+        """Return why the library has failed this client or its open transaction, if it has."""
+        if not self._is_transactional:
+            self._poll()
+            return self._fatal_error
+
+        # Only the calls for transactions report that. This one has no effect, because a transaction is open.
+        try:
+            self.producer.begin_transaction()
+        except KafkaException as error:
+            reason: KafkaError = error.args[0]
+            if reason.txn_requires_abort() or reason.fatal():
+                return reason
+        return None
 
 
 def _size(key: bytes | None, value: bytes | None, headers: HeaderTuple) -> int:
@@ -290,8 +323,9 @@ class TransactionalClients:
     With a transactional id there is one client. Without one, each client makes up its own, and any number may be used.
     """
 
-    def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any]) -> None:
+    def __init__(self, cluster: KafkaCluster, connection: ClusterConnection, settings: Mapping[str, Any]) -> None:
         self._cluster = cluster
+        self._connection = connection
         self._settings = settings
         self._name: str | None = settings["transactional_id"]
         self._reset()
@@ -313,7 +347,7 @@ class TransactionalClients:
                         in_doubt.remove(client)
 
     def run(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
-        """Call `work` with a client that is ready for a transaction."""
+        """Call `work` with a client that is ready for a transaction, and again if its transactional id had expired."""
         # With a transactional id, the threads take turns with its only client.
         with self._lock if self._name is not None else nullcontext():
             self.resolve_in_doubt(deadline)
@@ -324,10 +358,28 @@ class TransactionalClients:
             if client.is_broken and not self._is_fenced(client):
                 client = self._new()
             try:
-                work(client)
+                try:
+                    work(client)
+                except UnknownTransactionalIdError as error:
+                    client = self._renewed(client, error)
+                    work(client)
             finally:
                 if self._name is not None or not (client.is_broken or client in self._cluster.in_doubt):
                     self._idle.append(client)
+
+    def _renewed(self, client: _Client, error: UnknownTransactionalIdError) -> _Client:
+        """Return a client to replace one whose transactional id has expired. Raises `ProducerFencedError`."""
+        if not client.is_broken:
+            return client  # The library has claimed the id again, when it aborted the transaction.
+
+        # It cannot do that if the transaction began with offsets. A new client would fence any other producer.
+        if self._name is not None and (client.is_fenced or is_claimed(self._connection, self._name)):
+            client.is_fenced = True
+            raise ProducerFencedError(
+                f"{self._cluster.name}: the transactional id {self._name!r} has expired, and another producer has "
+                "claimed it since"
+            ) from error
+        return self._new()
 
     def claim(self) -> None:
         """Claim the transactional id with a new client. The old one cannot tell whether it was fenced."""
@@ -442,18 +494,25 @@ class KafkaWriter:
         client.send([sent for _, appends in prepared for sent in appends])
 
         for commit, appends in prepared:
-            commit.error = self._error(appends)
+            commit.error = self._error(client, appends)
             if isinstance(commit.error, SequenceError):
                 client.is_broken = True
             if commit.error is not None and (stored := sum(len(sent.offsets) for sent in appends)):
                 commit.error = OutcomeUnknownError(f"only {stored} records of the batch were stored: {commit.error}")
             _finish(commit, appends)
 
-    def _error(self, appends: Sequence[_Sent]) -> KafkaliteError | None:
+    def _error(self, client: _Client, appends: Sequence[_Sent]) -> KafkaliteError | None:
         """Return the error that best explains why these appends failed, or None if all records were delivered."""
         errors = [(sent, error) for sent in appends for error in sent.errors]
         if not errors:
             return None
+
+        if all(error.code() in CONSEQUENCES for _, error in errors) and (root_cause := client.root_cause()) is not None:
+            names = ", ".join(sorted({repr(sent.topic.name) for sent in appends}))
+            refusal = failure(root_cause, f"{self._cluster.name}: writing to {names}")
+            if isinstance(refusal, StorePermissionError | UnknownTransactionalIdError):
+                return refusal
+
         # A purged record is only the consequence of another failure, so prefer any other error.
         causes = ((sent, error) for sent, error in errors if error.code() not in PURGED)
         sent, cause = next(causes, errors[0])
@@ -491,11 +550,14 @@ class KafkaWriter:
         A failure aborts it, unless it may have been committed. Then it is in doubt, and `OutcomeUnknownError` is
         raised, or is the cause of the interrupt that is raised.
         """
+        for sent in appends:
+            sent.reset()  # This may be the second attempt.
+
         is_committing = False
         try:
             client.producer.begin_transaction()
             client.send(appends)
-            if (refused := self._error(appends)) is not None:
+            if (refused := self._error(client, appends)) is not None:
                 raise refused
             self._send_offsets(client, commit, deadline)
             is_committing = True

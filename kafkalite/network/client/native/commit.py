@@ -47,7 +47,7 @@ from kafkalite.formats.codec.message import encode
 from kafkalite.formats.records import compression
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, BrokerLink, ClusterConnection, LeaderInfo, Retries
-from kafkalite.network.client.kafka.member import KafkaMember
+from kafkalite.network.client.kafka.member.member import KafkaMember
 from kafkalite.network.client.native import extensions
 from kafkalite.network.client.native.batches import MAX_OFFSET, batches_of
 from kafkalite.network.protocol.apis.commit import (

@@ -9,7 +9,8 @@ import confluent_kafka
 import pytest
 
 import kafkalite
-from kafkalite.network.client.kafka import member, reader
+from kafkalite.network.client.kafka import reader
+from kafkalite.network.client.kafka.member import client, delivery, fetcher
 from kafkalite.network.protocol.apis.api_versions import WORKER_SOFTWARE
 from tests.kit.manual_clock import until
 
@@ -34,7 +35,7 @@ def trickled(served: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
         return [queue.popleft() for _ in range(min(max_records, len(queue)))]
 
     monkeypatch.setattr(reader, "fetched", fetched)
-    monkeypatch.setattr(member, "fetched", fetched)
+    monkeypatch.setattr(client, "fetched", fetched)
 
 
 @pytest.mark.usefixtures("trickled")
@@ -55,8 +56,8 @@ def test_a_read_gets_one_batch_for_each_partition(cluster: kafkalite.Store) -> N
 def test_no_record_is_lost_when_partitions_pause_for_the_first_turn(
     cluster: kafkalite.Store, served: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(member, "FIRST_TURN_PAUSE_SECONDS", 0)
-    monkeypatch.setattr(member, "READ_AHEAD_RECORDS", 1)
+    monkeypatch.setattr(delivery, "FIRST_TURN_PAUSE_SECONDS", 0)
+    monkeypatch.setattr(fetcher, "READ_AHEAD_RECORDS", 1)
     topic = served.topic("t", partitions=4)
 
     for run in range(3):  # the first partition varies

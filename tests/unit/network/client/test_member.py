@@ -9,7 +9,8 @@ from confluent_kafka import Producer
 
 import kafkalite
 from kafkalite.errors import ConfigError, FencedMemberError, RecordTooLargeError
-from kafkalite.network.client.kafka.member import KafkaMember
+from kafkalite.network.client.kafka.member.commits import Commits
+from kafkalite.network.client.kafka.member.rebalance import Rebalances
 from tests.kit.lag import backlog
 
 
@@ -20,15 +21,15 @@ def test_failed_lookup_of_a_starting_offset_is_retried(
     """The group would have this member for its owner, and nobody would read it."""
     topic = cluster.topic("t")
     topic.append(b"x")
-    starts = KafkaMember._starts
+    starts = Rebalances._new_partitions
     failures = [kafkalite.KafkaTimeoutError("no answer")]
 
-    def fail_once(member: KafkaMember, partitions: object) -> object:
+    def fail_once(rebalances: Rebalances, partitions: object) -> object:
         if failures:
             raise failures.pop()
-        return starts(member, partitions)
+        return starts(rebalances, partitions)
 
-    monkeypatch.setattr(KafkaMember, "_starts", fail_once)
+    monkeypatch.setattr(Rebalances, "_new_partitions", fail_once)
     with cluster.consumer_group("g", topic, partition_assignment_strategy=strategy) as group:
         assert [record.value for record in group.records(until="end")] == [b"x"]
     assert not failures
@@ -39,16 +40,17 @@ def test_a_member_waits_for_a_partition_that_it_was_given_and_has_not_begun(clus
     with cluster.consumer_group("g", cluster.topic("t")) as group:
         assert list(group.records(until="end")) == []
         member = group._session.member
-        assert member._is_rest_assigned([("t", 0)])
-        member._release(lambda _: None, [("t", 0)])  # as before the library reports the cluster's assignment
-        assert not member._is_rest_assigned([("t", 0)])
+        ends = member.end_offsets()
+        assert member._is_at(ends)
+        member._rebalances._release(lambda _: None, [("t", 0)])  # as before the library reports the assignment
+        assert not member._is_at(ends)
 
 
 def test_a_member_leaves_although_the_group_refuses_its_last_commit(
     cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with cluster.consumer_group("g", cluster.topic("t")):
-        monkeypatch.setattr(KafkaMember, "_commit", Mock(side_effect=FencedMemberError("the group is changing")))
+        monkeypatch.setattr(Commits, "commit", Mock(side_effect=FencedMemberError("the group is changing")))
     assert "delivered again" in caplog.text
 
 

@@ -189,3 +189,11 @@ def test_deleting_a_group_succeeds_if_the_first_response_is_lost(
     assert served.admin.groups() == []
     with pytest.raises(GroupNotFoundError):
         plain.admin.delete_group("never-existed")
+
+
+def test_a_refused_listing_of_acls_is_an_error(served: kafkalite.Store, cluster: kafkalite.Store) -> None:
+    """librdkafka's own call returns an empty list."""
+    served.admin.add_acls(kafkalite.Acl("User:ANONYMOUS", "READ", "TOPIC", "t"))
+
+    with pytest.raises(kafkalite.errors.StorePermissionError):
+        cluster.admin.acls()

@@ -23,7 +23,7 @@ import kafkalite.tasks
 from kafkalite.backend import calls
 from kafkalite.errors import KafkaTimeoutError, NotLeaderError, OutcomeUnknownError
 from kafkalite.network.client import connection
-from kafkalite.network.client.kafka import member
+from kafkalite.network.client.kafka.member import member, rebalance
 from kafkalite.network.client.kafka.topics import RemoteTopicStates
 from kafkalite.network.client.native.server import ServerTopics
 from kafkalite.network.protocol.apis.api_versions import API_VERSIONS, ApiVersionsRequest
@@ -114,7 +114,9 @@ async def member_reads(kind: str, method: str, scene: Scene) -> None:
 
 def wait_for_fetch(group: Any) -> None:
     """Wait until the client library has fetched both records, so that a poll has something to check."""
-    if consumer := getattr(getattr(getattr(group, "_sync", group), "_member", None), "_consumer", None):
+    blocking_group = getattr(group, "_sync", group)
+    if isinstance(blocking_group, kafkalite.ConsumerGroup):
+        consumer = blocking_group._session.member._client.consumer
         while consumer.get_watermark_offsets(consumer.assignment()[0], cached=True)[1] < 2:
             threading.Event().wait(0.01)
 
@@ -406,6 +408,7 @@ def test_a_backlog_is_fetched_in_parts_that_a_slow_link_can_carry(
 
 def test_a_callback_is_not_limited_by_its_poll(cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member, "JOIN_SECONDS", 0)
+    monkeypatch.setattr(rebalance, "JOIN_SECONDS", 0)
     seen: list[float] = []
     with cluster.consumer_group(
         "g", cluster.topic("t"), on_assigned=lambda *_: seen.append(calls.allowance())
