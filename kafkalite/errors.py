@@ -51,7 +51,7 @@ class ConfigError(UsageError, ValueError):
     """A setting or argument is unknown, has the wrong type, or has an invalid value."""
 
     code = 40
-    fix = "The message names the setting, its value and the valid values; see also `docs/reference/settings`."
+    fix = "The message names the setting, its value and the valid values; see also `docs/reference/settings.md`."
 
 
 class InvalidTopicError(ConfigError):
