@@ -91,7 +91,7 @@ def _is_record(etcd: Etcd, encoded_key: str) -> bool:
     """Return whether a key's value is a leadership record."""
     try:
         (row,) = etcd.call("kv/range", {"key": encoded_key})["kvs"]
-        LeadershipRecord(**json.loads(_text(row["value"])))
+        LeadershipRecord.from_value(json.loads(_text(row["value"])))
     except ValueError, LookupError, TypeError:
         return False
     return True

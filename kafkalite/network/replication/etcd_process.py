@@ -214,7 +214,7 @@ class EtcdProcess:
             return "new"
 
         if value := etcd.get(RECORD)[0].value:
-            self._members = LeadershipRecord(**value).with_current_addresses(self._members)
+            self._members = LeadershipRecord.from_value(value).with_current_addresses(self._members)
         if self._members[me.name] != me or (known is None and len(members) >= len(self._members)):
             self._failure = f"etcd has host {me.name} at another address: run `kafkalite cluster replace`"
             return None
@@ -257,7 +257,7 @@ class _OwnEtcd(Etcd):
     def get(self, *names: str) -> list[VersionedValue]:
         values = super().get(*names)
         if RECORD in names and (value := values[names.index(RECORD)].value):
-            current = LeadershipRecord(**value).with_current_addresses(self._members)
+            current = LeadershipRecord.from_value(value).with_current_addresses(self._members)
             self.move([member.etcd_client for member in current.values()])
         return values
 

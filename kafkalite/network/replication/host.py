@@ -329,7 +329,7 @@ class Host:
 
         if not value:
             return None
-        record = LeadershipRecord(**value)
+        record = LeadershipRecord.from_value(value)
         record.check_address(self.members[self.name])
         self.members = record.with_current_addresses(self.members)
         return record

@@ -100,7 +100,7 @@ class Leader:
     ) -> None:
         self.engine = engine
         self.me = me
-        self.record = LeadershipRecord(**stored.value)
+        self.record = LeadershipRecord.from_value(stored.value)
         """The entry in etcd that names the leader, its epoch and the in-sync replicas."""
         self._written = stored
         """That entry with its revision, for the next compare-and-set."""
@@ -355,7 +355,7 @@ class Leader:
 
     def _adopt(self, stored: VersionedValue, *, is_written: bool) -> None:
         """Continue with the record that etcd has. `is_written` says that it is the one that was just requested."""
-        record = LeadershipRecord(**stored.value) if stored.value else None
+        record = LeadershipRecord.from_value(stored.value) if stored.value else None
         if record is None or record.term != self.record.term:
             self.stop(f"etcd names another leader: {record}")
             return

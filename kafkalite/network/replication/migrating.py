@@ -22,7 +22,7 @@ def migrate_if_first(place: Place, block: Superblock, host: str, etcd: Etcd) -> 
     Raises `ConfigError`, `CorruptRecordError` and `EtcdUnavailableError`.
     """
     stored, floor = etcd.get(RECORD, FLOOR)
-    record = LeadershipRecord(**stored.value) if stored.value else None
+    record = LeadershipRecord.from_value(stored.value) if stored.value else None
     if record is None or record.store != block.store_id.hex():
         raise ConfigError(
             f"{place.path} is a replica of format 1, but etcd has no record of its store. Check --peers and --etcd. If "

@@ -490,7 +490,7 @@ class ReplicationNode:
             self._initialize_cluster(stored)
             return
 
-        record = LeadershipRecord(**stored.value)
+        record = LeadershipRecord.from_value(stored.value)
         self._is_lost = False
         if record != self.record:
             record.check_address(self.members[self.name])

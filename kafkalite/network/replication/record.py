@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 from kafkalite.errors import ConfigError
 from kafkalite.network.replication.member import ClusterMember
@@ -30,6 +30,14 @@ class LeadershipRecord(NamedTuple):
     """Makes each record unique."""
     moved: Mapping[str, Sequence[Any]] = MappingProxyType({})
     """The host and port of each host that was replaced, by name. They take precedence over `--peers`."""
+
+    @classmethod
+    def from_value(cls, value: Mapping[str, Any]) -> Self:
+        """Return the record that etcd has, without the fields that a later release added.
+
+        A host that is too old must get as far as the leader's greeting, where both learn which one to upgrade.
+        """
+        return cls(**{name: value[name] for name in cls._fields if name in value})
 
     def to_write(self) -> dict[str, Any]:
         """Return the value to write to etcd, with a new nonce."""

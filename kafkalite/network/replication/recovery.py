@@ -50,7 +50,7 @@ def recover(members: Mapping[str, ClusterMember], etcd: Etcd, *, force: bool) ->
     try:
         (stored,) = etcd.get(RECORD)
         if stored.value:
-            members = LeadershipRecord(**stored.value).with_current_addresses(members)
+            members = LeadershipRecord.from_value(stored.value).with_current_addresses(members)
         statuses = {name: request_status(member) for name, member in members.items()}
         answers = {name: status for name, status in statuses.items() if "copy" in status}  # the hosts with a replica
         _check_present(members, answers, force=force)
@@ -103,7 +103,7 @@ def _frozen(stored: VersionedValue, answers: Mapping[str, Mapping[str, Any]], *,
     epoch = max(answer["epoch"] for answer in answers.values())
     moved: Mapping[str, Any] = {}
     if stored.value:
-        record = LeadershipRecord(**stored.value)
+        record = LeadershipRecord.from_value(stored.value)
         if record.store == store and record.epoch >= epoch and record.in_sync and not force:
             raise ConfigError(
                 f"there is nothing to recover: etcd knows this store, and {' or '.join(record.in_sync)} may lead. If "

@@ -61,7 +61,7 @@ def _move(members: Mapping[str, ClusterMember], new: ClusterMember, etcd: Etcd) 
     (stored,) = etcd.get(RECORD)
     if stored.value is None:
         raise ConfigError("etcd has no record of a replicated store: check --peers and --etcd")
-    record = LeadershipRecord(**stored.value)
+    record = LeadershipRecord.from_value(stored.value)
     if record.moved.get(new.name) == [new.host, new.port]:
         return True
 
@@ -101,7 +101,7 @@ def _check_addresses(
 
 def _read_record(etcd: Etcd) -> LeadershipRecord:
     (stored,) = etcd.get(RECORD)
-    return LeadershipRecord(**stored.value)
+    return LeadershipRecord.from_value(stored.value)
 
 
 def _is_led_by_others(name: str, etcd: Etcd) -> bool:
