@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final, Self
 
-from kafkalite.errors import AuthenticationError, BackupError
+from kafkalite.errors import AuthenticationError, BackupError, StoreLocationError, StorePermissionError, UsageError
 
 _SECRET_VARIABLE: Final = re.compile(
     r"(AWS|AZURE|GOOGLE|IDENTITY)_.*(KEY|SECRET|TOKEN|PASSWORD|HEADER).*", re.IGNORECASE
@@ -50,6 +50,8 @@ class Failure:
     """The HTTP status, if the server has sent one."""
     code: str
     """The server's error code, such as "NoSuchBucket", or empty."""
+    is_unusable: bool
+    """Whether the endpoint or the directory cannot be used at all."""
 
     @classmethod
     def of(cls, error: Exception) -> Self:
@@ -61,7 +63,10 @@ class Failure:
             status = HTTPStatus.NOT_IMPLEMENTED
         elif "redirect without LOCATION" in text:
             status = HTTPStatus.MOVED_PERMANENTLY
-        return cls(sanitized(text), status, code)
+
+        summary = sanitized(text)
+        is_bad_directory = isinstance(error, StoreLocationError | StorePermissionError | UsageError)
+        return cls(summary, status, code, is_bad_directory or _UNUSABLE.search(summary) is not None)
 
     @property
     def is_missing_bucket(self) -> bool:
@@ -72,7 +77,7 @@ class Failure:
     def is_permanent(self) -> bool:
         """Whether the same request would fail again."""
         if self.status is None:
-            return _UNUSABLE.search(self.summary) is not None
+            return self.is_unusable
         if self.status in _BUSY_STATUSES or self.code in _INTERRUPTED_CODES:
             return False
         return self.status < HTTPStatus.INTERNAL_SERVER_ERROR or self.status == HTTPStatus.NOT_IMPLEMENTED

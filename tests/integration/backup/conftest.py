@@ -11,7 +11,7 @@ from tests.integration.backup.s3_kit import FakeS3
 def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeS3]:
     """A server that the environment names, with fixed credentials, so that nothing else is contacted."""
     for name in list(os.environ):
-        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_")) or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
 
     with FakeS3() as server:

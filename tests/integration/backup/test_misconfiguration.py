@@ -1,5 +1,6 @@
 """A backup that is not being made says so. The statuses and codes are those of Amazon S3's list of errors."""
 
+import json
 import sys
 import threading
 from collections.abc import Iterator
@@ -72,6 +73,44 @@ def test_a_mistyped_bucket_is_named(s3: FakeS3, shop: kafkalite.Store, is_replic
     assert not s3.objects
 
 
+@pytest.mark.parametrize(("scheme", "code"), [("az", "ContainerNotFound"), ("gs", "NoSuchBucket")])
+def test_other_providers_report_a_missing_bucket(
+    s3: FakeS3, shop: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, scheme: str, code: str
+) -> None:
+    endpoint = f"http://127.0.0.1:{s3.server_port}"
+    account = {
+        "gcs_base_url": endpoint,
+        "disable_oauth": True,
+        "client_email": "",
+        "private_key": "",
+        "private_key_id": "",
+    }
+    variables = {
+        "AZURE_STORAGE_ENDPOINT": endpoint,
+        "AZURE_STORAGE_ACCOUNT_NAME": "shop",
+        "AZURE_STORAGE_ACCOUNT_KEY": "dGVzdA==",
+        "AZURE_CREDENTIAL_TYPE": "access_key",
+        "AZURE_ALLOW_HTTP": "true",
+        "AZURE_OPENAI_ENDPOINT": "unrelated",
+        "GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account),
+        "GOOGLE_ALLOW_HTTP": "true",
+        "GOOGLE_API_ENDPOINT": "unrelated",
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    s3.refuse = lambda *_: (404, code)
+
+    with pytest.raises(BackupError, match=f"{code}.*does not exist"):
+        Uploader(shop, f"{scheme}://backups/shop").start()
+
+
+def test_a_directory_that_cannot_be_created_is_reported(shop: kafkalite.Store, tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+
+    with pytest.raises(kafkalite.KafkaliteError, match="bucket"):
+        Uploader(shop, (tmp_path / "file" / "bucket").as_uri()).start()
+
+
 def test_a_replica_with_an_expired_token_starts_and_warns(
     s3: FakeS3, shop: kafkalite.Store, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -82,6 +121,7 @@ def test_a_replica_with_an_expired_token_starts_and_warns(
         assert "ExpiredToken" in caplog.text
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["ignored", "501", "400", "disabled"])
 def test_a_bucket_without_conditional_writes_is_refused_but_can_be_restored(
     s3: FakeS3, shop: kafkalite.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
