@@ -44,5 +44,6 @@ def migrate_if_first(place: Place, block: Superblock, host: str, etcd: Etcd) -> 
         return False
 
     etcd.put(FLOOR, None)  # The new journal has other positions.
+    log().warning("%s migrates its store from format 1, and the other hosts will copy it", replica_id)
     locate_migrated(place.path, as_replica=True)
     return True
