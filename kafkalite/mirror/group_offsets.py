@@ -4,6 +4,9 @@ A group that the target uses is never moved, because it would skip records. That
 or has an offset that no mirror gave it. To know that after a restart too, a mirror stores an offset in its progress
 before it commits it. Any other group gets the offset that corresponds to its offset in the source.
 
+Apache Kafka expires each offset of a group without members `offsets.retention.minutes` after its own last commit. So
+the mirror commits all offsets of such a group again at intervals, also those of partitions that have not changed.
+
 The offsets in a combined topic are not mirrored: a group would skip the records of the other sources. Nor are those of
 position groups, which describe the readers of the source.
 
@@ -15,7 +18,13 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from kafkalite import GroupInfo, Store, TopicPartition
-from kafkalite.errors import GroupNotEmptyError, OffsetOutOfRangeError, StorePermissionError, UnsupportedError
+from kafkalite.errors import (
+    GroupNotEmptyError,
+    GroupNotFoundError,
+    OffsetOutOfRangeError,
+    StorePermissionError,
+    UnsupportedError,
+)
 from kafkalite.formats.position_groups import is_position_group
 from kafkalite.mirror.mirrored_topic import MirroredTopic
 from kafkalite.mirror.omissions import Omissions
@@ -112,6 +121,50 @@ class GroupOffsetSync:
                 in_target.setdefault(group_id, {}).update(move.target_offsets)
         self._forget_outdated(in_target)
         self._save_progress()
+
+    def refresh(self, committed: Committed) -> None:
+        """Keep the target from expiring the mirrored offsets of these groups of the source.
+
+        An offset that it has lost already counts as `changed` afterward.
+        """
+        mirrored = {
+            group_id for topic in self._topics.values() for progress in topic.partitions for group_id in progress.groups
+        }
+        group_ids = sorted(mirrored.intersection(committed) - self._share_groups)
+        if not group_ids or not _may_expire_offsets(self._target):
+            return
+        for group_id in group_ids:
+            try:
+                self._refresh_group(group_id)
+            except GroupNotFoundError:
+                self._synced.pop(group_id, None)
+            except GroupNotEmptyError, OffsetOutOfRangeError:
+                pass  # A member has just joined, or retention has just passed an offset.
+            except StorePermissionError as error:
+                self._report(group_id, f"they cannot be kept from expiring in the target ({error})")
+
+    def _refresh_group(self, group_id: str) -> None:
+        (group,) = self._target.admin.groups(group_id)
+        if group.type == "Share" or group.members or self._is_used(group):
+            return
+
+        in_target = {
+            TopicPartition(partition.topic, partition.partition): partition
+            for partition in group.partitions
+            if partition.committed is not None
+        }
+        synced = self._synced.get(group_id, {})
+        for name, number in list(synced):
+            if name not in self._topics or (self._topics[name].route.target_topic, number) not in in_target:
+                del synced[TopicPartition(name, number)]
+
+        # An offset that retention has passed cannot be committed. Without it, the group is reset just the same.
+        offsets = {
+            place: partition.committed
+            for place, partition in in_target.items()
+            if partition.committed is not None and partition.committed >= partition.start
+        }
+        self._alter(group_id, offsets)
 
     def _obstacle(self, group: GroupInfo, move: _Move) -> str | None:
         """Return why a group of the target must not be moved, if so."""
@@ -246,6 +299,13 @@ class GroupOffsetSync:
             self._target.admin.alter_share_group_offsets(group_id, offsets)
         else:
             self._target.admin.alter_offsets(group_id, offsets)
+
+
+def _may_expire_offsets(store: Store) -> bool:
+    try:
+        return bool(store.settings["offsets_retention_minutes"] >= 0)
+    except UnsupportedError, StorePermissionError:  # It is Apache Kafka, or does not show its settings.
+        return True
 
 
 def _committed(groups: Iterable[GroupInfo]) -> Committed:

@@ -68,6 +68,8 @@ IDLE_FACTOR: Final = 4
 """An idle mirror sleeps this many times as long as its poll took, which limits the load on large clusters."""
 GROUP_SECONDS: Final = 1.0
 """How often group offsets are synchronized, or the position of a mirror with a name is stored in its source."""
+REFRESH_SECONDS: Final = 20.0
+"""How often unchanged group offsets are committed again. The shortest retention that a target can have is a minute."""
 TOPIC_SECONDS: Final = 5.0
 """How often new topics and changed settings are synchronized, and scheduled records are counted."""
 RETRY_SECONDS: Final = 5.0
@@ -77,11 +79,20 @@ LATE_CLAIM_SECONDS: Final = 300.0
 """How long a claim of the transactional id that timed out may still arrive, and fence the next session."""
 STALL_SECONDS: Final = 55.0
 """After a stall this long, the mirror may be fenced by Kafka itself, which aborts a transaction after 60 seconds."""
+MAX_PAUSE_SECONDS: Final = 3600.0
+"""A session that was paused for longer, as on a suspended machine, starts over: see `_PausedError`."""
 MISSING_ERRORS: Final = StoreGoneError | StoreNotFoundError | UnknownTopicError
 """Transient once the mirror has started: a store may come back, and a deleted target topic is created again."""
 
 Target = str | os.PathLike[str]
 Config = Mapping[str, str | int | float | bool]
+
+
+class _PausedError(Exception):
+    """The session's progress may be outdated, and Apache Kafka may not fence it.
+
+    Another mirror may have run during the pause. Once Kafka has expired the transactional id, it no longer knows that.
+    """
 
 
 class Status(NamedTuple):
@@ -257,6 +268,8 @@ class Mirror:
                     has_started = True
                     session.run(self._stop, until)
                 break
+            except _PausedError:
+                continue
             except ProducerFencedError as error:
                 if late_claims and monotonic() - late_claims.pop() < LATE_CLAIM_SECONDS:
                     continue  # One of the mirror's own claims may have arrived late, and fenced it.
@@ -323,11 +336,13 @@ class MirrorSession:
         self._target = target
         self._position = position
         self._position_due = 0.0
+        self._refresh_due = 0.0
         self._plan = plan
         self._report = report
         """Called with the number of records that were just copied, and the lag."""
         self._omissions = omissions
         self._has_apache_kafka = is_apache_kafka(source) or is_apache_kafka(target)
+        self._awake_at = time()
 
         self._check_not_a_clone()
         for name in plan.rename.keys() - source.topics():
@@ -348,6 +363,8 @@ class MirrorSession:
 
         save_progress = partial(self._save_progress, with_stretches=False)
         self._groups = GroupOffsetSync(source, target, self._topics, omissions, save_progress)
+        self._source_offsets: Committed = {}
+        """The offsets of the source's groups when they were last read."""
         self._commit_bytes = COMMIT_BYTES
         if not is_cluster(target):
             self._commit_bytes = min(COMMIT_BYTES, target.settings["max_commit_bytes"] // 2)
@@ -378,6 +395,7 @@ class MirrorSession:
         groups_due = topics_due
         while True:
             now = monotonic()
+            self._check_not_paused()
             for store in (self._source, self._target):
                 if not is_cluster(store):
                     store.ping()
@@ -393,6 +411,8 @@ class MirrorSession:
             if groups_due <= now and not self._plan.name:
                 # The offsets are read first, so that the records that the groups have consumed are copied below.
                 committed = self._groups.committed()
+                self._source_offsets = committed
+                self._refresh_groups()
                 groups_due = now + GROUP_SECONDS
 
             copied_count = self._copy(stop, is_final=until == "end")
@@ -416,6 +436,13 @@ class MirrorSession:
             if not copied_count:
                 stop.wait(max(POLL_SECONDS, IDLE_FACTOR * (monotonic() - now)))
 
+    def _check_not_paused(self) -> None:
+        """Raise `_PausedError` if the last call was too long ago, by the wall clock."""
+        now = time()
+        if self._has_apache_kafka and now - self._awake_at > MAX_PAUSE_SECONDS:
+            raise _PausedError
+        self._awake_at = now
+
     def _update_position(self, *, is_last: bool = False) -> None:
         """Show the progress in the source, if that is due. All records that were read must have been committed."""
         if not self._plan.name or (monotonic() < self._position_due and not is_last):
@@ -427,6 +454,12 @@ class MirrorSession:
         }
         self._position.update(offsets, self._target.admin.cluster_id)
         self._position_due = monotonic() + GROUP_SECONDS
+
+    def _refresh_groups(self) -> None:
+        """Keep the mirrored group offsets from expiring in the target, if that is due."""
+        if monotonic() >= self._refresh_due:
+            self._groups.refresh(self._source_offsets)
+            self._refresh_due = monotonic() + REFRESH_SECONDS
 
     def _routes(self) -> list[Route]:
         source_id = self._source.admin.cluster_id
@@ -549,6 +582,7 @@ class MirrorSession:
 
         unsaved = [(topic, number) for topic in self._topics.values() for number in sorted(topic.unsaved)]
         if unsaved:
+            self._check_not_paused()
             with self._producer.transaction() as transaction:
                 for topic, number in unsaved:
                     self._send_progress(transaction, topic, number)
@@ -563,6 +597,7 @@ class MirrorSession:
                 count += self._commit(commit)
                 commit = MirrorCommit()
                 self._update_position()
+                self._refresh_groups()
                 if stop.is_set():
                     return count
         return count + self._commit(commit)
@@ -587,6 +622,7 @@ class MirrorSession:
         if not commit.parts:
             return 0
 
+        self._check_not_paused()
         sent = {}
         with self._admitting(commit), self._producer.transaction() as transaction:
             for (topic, number), part in commit.parts.items():

@@ -1,7 +1,7 @@
 """Apache Kafka for tests: KRaft brokers on loopback, whose jars are fetched with Maven.
 
 The jars are kept in the directory that `KAFKALITE_KAFKA_JARS` names, or else in the test's directory. A broker writes
-into the test's directory, listens on reserved ports, and stops when its `with` block ends. Needs `java` (17) and `mvn`.
+into the test's directory, listens on reserved ports, and stops when its `with` block ends. Needs `java` and `mvn`.
 """
 
 import base64
@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from tests.kit.ports import reserve_port
 
-KAFKA = "4.1.0"
+KAFKA = "4.3.2"
 LOG4J = "2.24.3"
 SHARE_GROUPS_KAFKA = "4.2.0"
 """The first version with which confluent-kafka's share consumer works."""
@@ -54,6 +54,37 @@ share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
 """
+
+USERS = ("admin", "app")
+PASSWORD = "a long password"
+_ACCOUNTS = " ".join(f'user_{user}="{PASSWORD}"' for user in USERS)
+SECURED = (
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users=User:ANONYMOUS;User:admin",
+    "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_PLAINTEXT",
+    "inter.broker.listener.name=PLAINTEXT",
+    "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
+    "sasl.mechanism.inter.broker.protocol=PLAIN",
+    (
+        "listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule "
+        f'required username="admin" password="{PASSWORD}" {_ACCOUNTS};'
+    ),
+    (
+        "listener.name.plaintext.scram-sha-512.sasl.jaas.config="
+        "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+    ),
+)
+"""The settings of a broker that requires a `login`. `admin` may do anything, and `app` only what ACLs allow."""
+
+
+def login(user: str, mechanism: str = "PLAIN") -> dict[str, str]:
+    """Return the `config=` of a user with `PASSWORD`."""
+    return {
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": mechanism,
+        "sasl.username": user,
+        "sasl.password": PASSWORD,
+    }
 
 
 def jars(cache: Path, version: str = KAFKA) -> Path:
@@ -110,18 +141,24 @@ class Broker(NamedTuple):
 
 
 @contextmanager
-def apache_kafka(directory: Path, partitions: int, *settings: str, version: str = KAFKA) -> Iterator[Broker]:
+def apache_kafka(
+    directory: Path, partitions: int, *settings: str, version: str = KAFKA, features: Sequence[str] = ()
+) -> Iterator[Broker]:
     """Run one broker for the block. `partitions` applies to the topics that it creates automatically."""
     port = reserve_port()
-    (command,) = formatted(directory, [port], f"num.partitions={partitions}", *settings, version=version)
+    (command,) = formatted(
+        directory, [port], f"num.partitions={partitions}", *settings, version=version, features=features
+    )
     with running(command, port, directory / "broker.log") as broker:
         yield broker
 
 
-def formatted(directory: Path, ports: Sequence[int], *settings: str, version: str = KAFKA) -> list[list[str]]:
+def formatted(
+    directory: Path, ports: Sequence[int], *settings: str, version: str = KAFKA, features: Sequence[str] = ()
+) -> list[list[str]]:
     """Format the storage of a new cluster with a broker at each port, and return the commands that start them.
 
-    `settings` are additional lines of `server.properties`.
+    `settings` are additional lines of `server.properties`, and `features` are levels such as `group.version=0`.
     """
     cache = Path(os.environ.get(VARIABLE) or directory / "jars")
     classpath = f"{jars(cache, version)}/*"
@@ -137,7 +174,8 @@ def formatted(directory: Path, ports: Sequence[int], *settings: str, version: st
         file.write_text("\n".join((base_settings, *settings)))
 
         format_arguments = ("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", str(file))
-        _run_command("java", "-XX:TieredStopAtLevel=1", "-cp", classpath, *format_arguments)
+        levels = [f"--feature={feature}" for feature in features]
+        _run_command("java", "-XX:TieredStopAtLevel=1", "-cp", classpath, *format_arguments, *levels)
         commands.append(["java", "-Xms256m", "-Xmx512m", "-cp", classpath, "kafka.Kafka", str(file)])
     return commands
 
