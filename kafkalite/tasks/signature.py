@@ -4,7 +4,9 @@ Arguments are checked strictly, because nothing has happened yet. They are store
 Python permits. So a deploy may reorder parameters, or add one with a default. `_Arguments` has the optional elements.
 
 A decorator may supply leading parameters, so a positional argument may fit several of them. Such an *ambiguous call*
-is stored by position, and a worker refuses it if a deploy has moved any of those parameters.
+is stored by position, and a worker refuses it if a deploy has moved any of those parameters. Stores also hold
+two older forms of such a call, which a worker runs only if their meaning is certain: by position without a
+`skipped_count`, and under the names of parameters that were guessed.
 
 A return value arrives after the work, so it is stored even if it does not match its annotation. If it cannot be
 stored, `{"$not_stored": "the reason"}` takes its place. Both are errors only for whoever reads the result.
@@ -50,9 +52,12 @@ class _Arguments(msgspec.Struct, array_like=True):
     skipped_count: int = 0
     """With a decorator, how many leading parameters were left for it to supply."""
     positional_count: int | None = None
-    """With a decorator, how many arguments were passed by position. It gets them in the same way."""
-    leading_parameters: list[str] = []
-    """For an ambiguous call, the names of the parameters up to the last one that a positional argument may be for."""
+    """With a decorator or `args`, how many arguments were passed by position. The task gets them in the same way."""
+    leading_parameters: list[str] | None = None
+    """For an ambiguous call, the names of the parameters up to the last one that a positional argument may be for.
+
+    It is empty for any other call that has a `positional_count`. If it is missing there, the names may be guesses.
+    """
 
 
 _decode_arguments: Final = msgspec.json.Decoder(_Arguments).decode
@@ -167,6 +172,9 @@ class Signature:
             return self._encode_for_decorated(args, kwargs)
 
         stored = self._encode_bound(self._bind(args, kwargs))
+        if stored.args:  # A deploy may add a decorator, and the worker must then know that no parameter was skipped.
+            stored.positional_count = len(stored.args)
+            return msgspec.json.encode(stored)
         if stored.unset:
             return msgspec.json.encode((stored.args, stored.kwargs, stored.unset))
         return msgspec.json.encode((stored.args, stored.kwargs))
@@ -247,7 +255,7 @@ class Signature:
 
         _convert(bound, self._encode)
         args, kwargs = _split(bound, 0 if self._is_stored_by_name else None)
-        return _Arguments(args, kwargs, unset)
+        return _Arguments(args, kwargs, unset, leading_parameters=[])
 
     def _listed_if_accepted(self, name: str, value: object) -> object:
         return _listed(value) if self._type_of(name).accepts_iterators else value
@@ -271,13 +279,55 @@ class Signature:
         stored = _decode_arguments(data)
         if stored.leading_parameters:
             self._check_positions(stored.leading_parameters)
-        bound = self._bind(stored.args, stored.kwargs, stored.skipped_count)
+        if self.is_decorated and stored.args and stored.positional_count is None:
+            return self._restore_with_any_skipped(stored)
+
+        bound = self._restore(stored, stored.skipped_count)
+        if stored.positional_count and stored.leading_parameters is None and not stored.args:
+            self._check_guessed_names(stored, bound)
+        return _split(bound, stored.positional_count)
+
+    def _restore(self, stored: _Arguments, skipped_count: int) -> BoundArguments:
+        bound = self._bind(stored.args, stored.kwargs, skipped_count)
         _convert(bound, self._decode_without_loss)
 
         if stored.unset:
             for path, model in _models(bound.arguments, ""):
                 model.model_fields_set.difference_update(stored.unset.get(path, ()))
-        return _split(bound, stored.positional_count)
+        return bound
+
+    def _restore_with_any_skipped(self, stored: _Arguments) -> tuple[list[Any], dict[str, Any]]:
+        """Restore a call that does not say how many parameters the decorator supplies, if that makes no difference."""
+        kinds = [parameter.kind for parameter in self._signature.parameters.values()]
+        calls = []
+        errors: list[Exception] = []
+        for skipped_count in range(1 + sum(kind in _POSITIONAL for kind in kinds)):
+            try:
+                bound = self._restore(stored, skipped_count)
+            except (SerializationError, DeserializationError, ConfigError) as error:
+                errors.append(error)
+            else:
+                if not _lacks_positional_only(bound):
+                    calls.append(_split(bound, len(stored.args)))
+
+        if not calls and errors:
+            raise errors[0]
+        if len(set(map(repr, calls))) != 1:
+            raise self._uncertain_call_error()
+        return calls[0]
+
+    def _check_guessed_names(self, stored: _Arguments, bound: BoundArguments) -> None:
+        """Refuse positional arguments under names that may have been guessed, unless their positions are the same."""
+        names = list(stored.kwargs)[: stored.positional_count]
+        if list(bound.signature.parameters)[: len(names)] != names:
+            raise self._uncertain_call_error()
+
+    def _uncertain_call_error(self) -> DeserializationError:
+        return DeserializationError(
+            f"task {self._name} was enqueued with positional arguments, and because of a decorator it is not certain "
+            "which parameters they are for: run it with the release and the code that enqueued it, or cancel it and "
+            "enqueue it again"
+        )
 
     def _check_positions(self, old_names: list[str]) -> None:
         """Refuse an ambiguous call if its leading parameters are no longer at their positions."""
@@ -390,6 +440,15 @@ def _split(bound: BoundArguments, max_positional: int | None) -> tuple[list[Any]
         return args, bound.kwargs
     named_args = list(zip(bound.signature.parameters, args, strict=False))
     return args[:max_positional], dict(named_args[max_positional:]) | bound.kwargs
+
+
+def _lacks_positional_only(bound: BoundArguments) -> bool:
+    """Return whether a required parameter has no argument, although no decorator could supply it by keyword."""
+    return any(
+        parameter.kind is Parameter.POSITIONAL_ONLY and parameter.default is Parameter.empty
+        for parameter in bound.signature.parameters.values()
+        if parameter.name not in bound.arguments
+    )
 
 
 def _count_untyped(bound: BoundArguments) -> int:

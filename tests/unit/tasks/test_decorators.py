@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from kafkalite.errors import DeserializationError, SerializationError
-from kafkalite.tasks import TaskContext, Tasks
+from kafkalite.tasks import TaskContext, TaskResult, Tasks
 from kafkalite.tasks.signature import Signature
+from kafkalite.tasks.state import new_state
 from tests.unit.tasks.kit import declare
 
 DAY = date(2013, 1, 2)
@@ -147,3 +148,96 @@ def test_a_call_that_fits_only_one_parameter_follows_it_in_a_deploy() -> None:
         return days
 
     assert after_deploy(pass_through(old), pass_through(new), 90) == 90
+
+
+def test_a_positional_argument_keeps_its_parameter_when_a_decorator_is_added() -> None:
+    def job(day: date, *tags: str) -> object:
+        return day, tags
+
+    assert after_deploy(job, pass_through(job), DAY, "x") == (DAY, ("x",))
+
+
+# Calls that earlier commits have stored. Each constant is the output of that commit's `encode_arguments`.
+
+
+def only(database: Any, day: date, /) -> str:
+    return repr(day)
+
+
+def many(database: Any, *days: date) -> str:
+    return repr(days)
+
+
+def tagged(database: Database, day: date, *tags: str) -> str:
+    return repr((day, tags))
+
+
+def labeled(database: Any, data: bytes, label: str = "", /) -> str:
+    return repr((data, label))
+
+
+def counted(count: int, *days: date) -> str:
+    return repr((count, days))
+
+
+def purge_in(database: Any = None, days: int = 30) -> str:
+    return f"{days} days"
+
+
+def purge_reordered(days: int = 30, database: Any = None) -> str:
+    return f"{days} days"
+
+
+def purge_with_middle_option(days: float = 30, is_dry: bool = False, limit: int = 1000) -> str:
+    return f"{days:g} days, at most {limit}"
+
+
+def run_stored(app: Tasks, function: Any, arguments: str) -> TaskResult[Any]:
+    result = declare(app, function)._add(new_state("job", arguments.encode()), None)
+    app.run_due()
+    return result
+
+
+@pytest.mark.parametrize(
+    ("function", "arguments", "expected"),
+    [
+        # 1a4e0e68 left out the parameters that a decorator's source showed it to supply.
+        (first(only), '[["2013-01-02"],{}]', repr(DAY)),
+        (first(leading), '[[],{"day":"2013-01-02"}]', 2),
+        (pass_through(counted), '[[1,"2013-01-02"],{}]', repr((1, (DAY,)))),
+        # The parent of c530893d stored purge(90) under the later name, and c530893d under the first.
+        (pass_through(purge_typed), '[[],{"limit":90},{},1,1]', "90 days, at most 1000"),
+        (first(purge_in), '[[],{"database":90},{},0,1]', "90 days"),
+        (purge_typed, '[[],{"days":90},{},0,1]', "90 days, at most 1000"),
+        # 4ff73f8e
+        (first(only), '[["2013-01-02"],{},{},1,1,[]]', repr(DAY)),
+        (first(many), '[["2013-01-02","2013-01-02"],{},{},1,2,[]]', repr((DAY, DAY))),
+        (first(tagged), '[["2013-01-02","x"],{},{},1,2,[]]', repr((DAY, ("x",)))),
+        (first(labeled), '[["aGk="],{},{},1,1,[]]', repr((b"hi", ""))),
+        (first(leading), '[[],{"day":"2013-01-02"},{},1,1,[]]', 2),
+        (pass_through(purge_typed), '[[90],{},{},1,1,["days","limit"]]', "90 days, at most 1000"),
+        (purge_typed, '[[90],{},{},1,1,["days","limit"]]', "90 days, at most 1000"),
+    ],
+)
+def test_a_stored_call_runs_with_its_own_arguments(app: Tasks, function: Any, arguments: str, expected: object) -> None:
+    assert run_stored(app, function, arguments).get(0) == expected
+
+
+@pytest.mark.parametrize(
+    ("function", "arguments"),
+    [
+        # 1a4e0e68: a date or bytes could arrive as a string.
+        (first(many), '[["2013-01-02","2013-01-02"],{}]'),
+        (first(tagged), '[["2013-01-02","x"],{}]'),
+        (first(labeled), '[["aGk="],{}]'),
+        # The guessed names above, after a deploy: 90 days would become the limit, or the database.
+        (purge_typed, '[[],{"limit":90},{},1,1]'),
+        (pass_through(purge_with_middle_option), '[[],{"limit":90},{},1,1]'),
+        (purge_reordered, '[[],{"database":90},{},0,1]'),
+    ],
+)
+def test_a_stored_call_with_an_uncertain_meaning_is_blocked(app: Tasks, function: Any, arguments: str) -> None:
+    result = run_stored(app, function, arguments)
+
+    assert result.status == "READY"
+    assert "not certain" in result.state.reason
