@@ -101,7 +101,7 @@ def test_a_store_that_an_old_process_has_open_is_not_migrated(tmp_path, layout):
     with disk.opened(resolve(path).file, write=True) as fd:
         locks = Locks(fd)
         locks.open.share()
-        with pytest.raises(StoreVersionError, match="stop all processes of the earlier release"):
+        with pytest.raises(StoreVersionError, match="format 1.* this process"):
             kafkalite.connect(path)
         locks.open.release()
 
@@ -147,7 +147,7 @@ def test_a_damaged_store_is_left_as_it_is(tmp_path, layout, state):
     journal = journal_bytes(path)
     names = names_beside(path)
 
-    with pytest.raises(CorruptRecordError, match="with the release that wrote it"):
+    with pytest.raises(CorruptRecordError, match="format 1.*damaged"):
         kafkalite.connect(path)
 
     assert journal_bytes(path) == journal
