@@ -595,6 +595,8 @@ def amount(number: Any) -> str:
     """Format a number for readers."""
     if number == INT64_MAX:
         return "2^63 - 1"
+    if number == -INT64_MAX - 1:
+        return "-2^63"
     if isinstance(number, int) and number >= 1024 and number & (number - 1) == 0:
         return f"{number:,} (2^{number.bit_length() - 1})"
     return f"{number:,}"
@@ -696,14 +698,10 @@ with kafkalite.connect("shop.klite", durability="interval", config={{"flush.inte
 """
     ]
     for scope, rows in config.SETTINGS.items():
-        cells = [
-            (f"`{row.name}`", row.type_name, f"`{row.default!r}`", _valid(row), row.meaning)
-            for row in rows.values()
-            if row.has_effect
-        ]
+        cells = [(f"`{row.name}`", _default(row), _description(row)) for row in rows.values() if row.has_effect]
         parts.append(
             f"## {scope.replace('_', ' ').capitalize()} settings\n\n{intros[scope]}\n\n"
-            + table(("name", "type", "default", "valid", "meaning"), *cells)
+            + table(("name", "default", "meaning"), *cells)
         )
     without_effect = [
         (f"`{row.name.replace('_', '.')}`", scope.removesuffix("_config"), f"`{row.default!r}`", _valid(row))
@@ -717,6 +715,15 @@ with kafkalite.connect("shop.klite", durability="interval", config={{"flush.inte
         "are not accepted as keyword arguments.\n\n" + table(("name", "of a", "default", "valid"), *without_effect)
     )
     return "\n".join(parts)
+
+
+def _default(row: config.Setting) -> str:
+    return amount(INT64_MAX) if row.default == INT64_MAX else f"`{row.default!r}`"
+
+
+def _description(row: config.Setting) -> str:
+    """Return a setting's meaning, and then its valid values. A column for those would make the table too wide."""
+    return f"{row.meaning} Valid: {_valid(row) or row.type_name}."
 
 
 def _valid(row: config.Setting) -> str:
@@ -756,7 +763,7 @@ def limits_page() -> str:
 The [settings](settings.md) have the limits that you can change, such as the size of a record (`max_message_bytes`), of
 a commit (`max_commit_bytes`) and of a segment (`segment_bytes`). The limits on this page are fixed.
 
-There is no fixed limit on the number of topics, records, processes, threads, producers or readers. An empty partition
+There is no fixed limit on the number of topics, records, threads, producers or readers. An empty partition
 uses no index space. See [Sizing](../how-to/retention.md#estimate-the-disk-space) for other costs.
 
 [Platforms](../platforms.md) lists the limits of macOS and Windows.
