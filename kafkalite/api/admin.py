@@ -99,6 +99,10 @@ class Admin(metaclass=AnswersHabits):
 
         Returns:
             The ACLs, sorted by resource.
+
+        Raises:
+            StorePermissionError: Over `kafka://`, the user lacks DESCRIBE on the cluster.
+            UnsupportedError: Apache Kafka has no authorizer.
         """
         self._handle.check_open()
         return self._backend.admin.acls()

@@ -63,25 +63,21 @@ SECURED = (
     "super.users=User:ANONYMOUS;User:admin",
     "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_PLAINTEXT",
     "inter.broker.listener.name=PLAINTEXT",
-    "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512",
+    "sasl.enabled.mechanisms=PLAIN",
     "sasl.mechanism.inter.broker.protocol=PLAIN",
     (
         "listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule "
         f'required username="admin" password="{PASSWORD}" {_ACCOUNTS};'
     ),
-    (
-        "listener.name.plaintext.scram-sha-512.sasl.jaas.config="
-        "org.apache.kafka.common.security.scram.ScramLoginModule required;"
-    ),
 )
 """The settings of a broker that requires a `login`. `admin` may do anything, and `app` only what ACLs allow."""
 
 
-def login(user: str, mechanism: str = "PLAIN") -> dict[str, str]:
+def login(user: str) -> dict[str, str]:
     """Return the `config=` of a user with `PASSWORD`."""
     return {
         "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": mechanism,
+        "sasl.mechanism": "PLAIN",
         "sasl.username": user,
         "sasl.password": PASSWORD,
     }

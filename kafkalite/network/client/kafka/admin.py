@@ -250,7 +250,8 @@ class KafkaAdmin:
 
     def _credentials(self) -> dict[str, list[kafka.ScramMechanism]]:
         """Return each user's mechanisms. confluent-kafka's own call crashes the process if the broker refuses it."""
-        request = DescribeUserScramCredentialsRequest(users=None)
+        # Null also means all users, but Apache Kafka never responds if it has to refuse that form of the request.
+        request = DescribeUserScramCredentialsRequest(users=())
         response = self._call(DESCRIBE_USER_SCRAM_CREDENTIALS, request, version=0)
         for outcome in (response, *response.results):
             self._raise_if_failed(outcome, "listing users")

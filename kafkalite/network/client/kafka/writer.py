@@ -368,11 +368,11 @@ class TransactionalClients:
                     self._idle.append(client)
 
     def _renewed(self, client: _Client, error: UnknownTransactionalIdError) -> _Client:
-        """Return a client to replace one whose transactional id has expired. Raises `ProducerFencedError`."""
-        if not client.is_broken:
-            return client  # The library has claimed the id again, when it aborted the transaction.
+        """Return a client to replace one whose transactional id has expired. Raises `ProducerFencedError`.
 
-        # It cannot do that if the transaction began with offsets. A new client would fence any other producer.
+        The old client fails every transaction in the same way, so after an error, the next one comes here again.
+        """
+        # A new client would fence any other producer.
         if self._name is not None and (client.is_fenced or is_claimed(self._connection, self._name)):
             client.is_fenced = True
             raise ProducerFencedError(
@@ -582,6 +582,9 @@ class KafkaWriter:
 
     def _abort(self, client: _Client, error: BaseException) -> BaseException:
         """Abort the open transaction, and return the error to raise."""
+        if isinstance(error, UnknownTransactionalIdError):
+            # The cluster has no transaction to abort. The library might claim the id instead, unknown to `_renewed`.
+            return error
         try:
             client.producer.abort_transaction(self._settings["max_block_ms"] / 1000)
         except KafkaException as abort_error:  # the cluster aborts it at its timeout, or for the id's next claimant
