@@ -11,6 +11,7 @@ RECIPE_NAMES = (
     "chat",
     "data_in_and_out",
     "embedded_workers",
+    "eventsourcing_bank",
     "fan_in",
     "ingest",
     "interceptor",
