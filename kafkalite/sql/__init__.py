@@ -31,6 +31,8 @@ Modules:
     persistent   executes one of them, with exactly-once results
     runner       executes all of them, as a service
 
+    unnamed_inserts  continues the INSERT statements of the first releases
+
 Terms:
 
     *metadata column*   A column that every topic has, such as `_offset`.

@@ -11,7 +11,7 @@ The ID is new with each creation, so a query never finds what a dropped query of
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Annotated, Any, Final, Literal, NamedTuple, Self
+from typing import Annotated, Any, Final, Literal, Self
 from weakref import WeakValueDictionary, finalize
 from zlib import crc32
 
@@ -79,6 +79,8 @@ class Definition(msgspec.Struct, frozen=True):
     """Whether the first run deletes the rows that a dropped query has left in the target."""
     revision: int = 0
     """How often the query was replaced."""
+    start_offsets: dict[int, int] = {}
+    """Where the first run begins, if not at the start of the source: see `unnamed_inserts`."""
 
     @property
     def group_id(self) -> str:
@@ -91,8 +93,11 @@ class Definition(msgspec.Struct, frozen=True):
         return f"_{self.group_id}"
 
 
-class TargetVersion(NamedTuple):
-    """The properties of the target topic that determine which partition has a key."""
+class TargetVersion(msgspec.Struct, frozen=True, array_like=True):
+    """The properties of the target topic that determine which partition has a key.
+
+    It is stored as an array. The releases of store format 1 wrote a third element, which decoding ignores.
+    """
 
     topic_id: str
     partitions: int

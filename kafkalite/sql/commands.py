@@ -26,7 +26,7 @@ from kafkalite.errors import (
 from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges
-from kafkalite.sql import catalog
+from kafkalite.sql import catalog, unnamed_inserts
 from kafkalite.sql.catalog import Catalog, Definition, QueryClaim
 from kafkalite.sql.columns import declared_types
 from kafkalite.sql.database import Interruptible, connect
@@ -105,6 +105,7 @@ class Creation:
             raise UnsupportedError("LIMIT is not supported in a persistent query: stop the query when its lag is 0")
         self._store = store
         self._statement = statement
+        self._parameters = parameters
         self._handles = handles
         self._target = _topic_name(store, statement.name)
 
@@ -197,6 +198,12 @@ class Creation:
             if (message := self._unchanged(current)) is not None:
                 return message
 
+            earlier_group = None
+            if self.definition.kind == "INSERT" and name.lower() not in current.queries:
+                earlier_group = unnamed_inserts.find_group(store, self.definition, self._parameters)
+            if earlier_group is not None:
+                self.definition = unnamed_inserts.continued(store, self.definition, self._plan, earlier_group)
+
             definition, compiled = self._checked(current)
             target = self._create_topics(definition, compiled.output.copied_formats)
             records: dict[bytes, bytes | None] = {catalog.key_of(name): msgspec.json.encode(definition)}
@@ -206,7 +213,9 @@ class Creation:
         self.definition = definition
         old = current.queries.get(name.lower())
         if old is not None and old.id != definition.id:
-            _delete_progress(store, old)
+            _delete_progress(store, old.group_id, old.state_topic)
+        if earlier_group is not None:
+            _delete_progress(store, earlier_group, state_topic=earlier_group)
 
         if definition.revision:
             return f"Replaced the query {name}. It continues at the same offsets."
@@ -259,6 +268,8 @@ class Creation:
             new = msgspec.structs.replace(new, clears_target=self._is_reusing_table(current))
         else:
             kept = {"name": old.name, "id": old.id, "now": old.now, "clears_target": old.clears_target}
+            if new.kind == "INSERT":  # only its options can change
+                kept["start_offsets"] = old.start_offsets
             new = msgspec.structs.replace(new, **kept, revision=old.revision + 1)
 
         types: Types = {}
@@ -540,12 +551,12 @@ def _drop_query(store: Store, name: str) -> bool:
         if definition is None:
             return False
         _write(store, claim, {catalog.key_of(name): None})
-    _delete_progress(store, definition)
+    _delete_progress(store, definition.group_id, definition.state_topic)
     return True
 
 
-def _delete_progress(store: Store, definition: Definition) -> None:
+def _delete_progress(store: Store, group_id: str, state_topic: str) -> None:
     with suppress(GroupNotFoundError):
-        store.admin.delete_group(definition.group_id)
+        store.admin.delete_group(group_id)
     with suppress(UnknownTopicError):
-        store.delete_topic(definition.state_topic)
+        store.delete_topic(state_topic)

@@ -56,6 +56,8 @@ It is a quarter of the lowest `max_commit_bytes`.
 """
 LETTER_OVERHEAD: Final = 200
 """The bytes that a dead letter is assumed to need in a commit, besides its content."""
+MAY_REPEAT: Final = "repartitioned: processed records may follow"
+"""The metadata that a repartition in store format 1 gave to offsets that it could not translate exactly."""
 STATE_SETTINGS: Final = {"partitions": 1, "cleanup_policy": "compact", "delete_retention_ms": 3_600_000}
 
 
@@ -193,7 +195,7 @@ class QueryExecution:
                 "DROP the query, and create it again"
             )
         else:
-            checkpoint = QueryCheckpoint("", definition.revision, definition.types)
+            checkpoint = QueryCheckpoint("", definition.revision, definition.types, dict(definition.start_offsets))
         self._checkpoint = checkpoint
 
         self._state = catalog.open_or_create(store, definition.state_topic, **STATE_SETTINGS)
@@ -231,6 +233,12 @@ class QueryExecution:
         """Return where to continue. The group's offsets count, because a user can move them."""
         plan = self._compiled.plan
         name = self._definition.name
+        if any(progress.metadata == MAY_REPEAT for progress in committed):
+            raise OffsetOutOfRangeError(
+                f"topic {plan.source.name!r} was repartitioned while the query {name!r} was lagging, so it would "
+                "process some records twice. To start over, DROP the query. To accept the duplicates, commit the "
+                f"offsets of the group {self._definition.group_id!r} again with store.admin.alter_offsets()"
+            )
         if plan.source.is_compacted != self._definition.reads_table:
             raise QueryError(
                 f"the cleanup policy of {plan.source.name!r} has changed, and with it the meaning of the query "
