@@ -2,7 +2,6 @@
 
 log 0  a topic `unfinished-copy.ID`, which an interrupted repartition or copy left hidden, is deleted
        a topic loses the fields "former" and "base", its logs before a repartition and its first offset after it
-       the compression type "none" becomes "uncompressed"
 log 4  a scheduled record gets its id: its due time, and the number that makes its key unique
 """
 
@@ -35,8 +34,6 @@ def _convert_fact(key: bytes, value: bytes) -> bytes | None:
     topic = msgpack.unpackb(value)
     topic.pop("former", None)
     topic.pop("base", None)
-    if topic["settings"].get("compression_type") == "none":
-        topic["settings"]["compression_type"] = "uncompressed"
     packed_topic: bytes = msgpack.packb(topic)
     return packed_topic
 
