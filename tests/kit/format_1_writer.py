@@ -9,6 +9,7 @@ import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import confluent_kafka
 import xxhash
@@ -107,6 +108,7 @@ def write_typed(store: Store) -> None:
 def write_settings(store: Store) -> None:
     store.alter(flush_interval_ms=250, cleaner_min_live_ratio=0.4)
     store.topic("unchosen")
+    store.topic("uncompressed", compression_type="uncompressed" if IS_LAST else "none")
     store.topic("configured", partitions=2, cleanup_policy="compact,delete", retention_bytes=1 << 30)
     store.topic("configured").alter(compression_type="zstd", min_cleanable_dirty_ratio=0.25, delete_retention_ms=5)
     if IS_LAST:
@@ -118,11 +120,17 @@ def write_settings(store: Store) -> None:
 
 def write_repartitioned(store: Store) -> None:
     """Write topics whose records are the numbers from 0 in order, with the number modulo 4 as the key."""
+
+    def append(name: str, number: int) -> None:
+        # The first commit did not record when a topic grew, so only the timestamps of moved batches give their order.
+        timestamp_ms = NOW_MS if IS_LAST else NOW_MS + number
+        store.topic(name).append(b"%d" % number, key=b"%d" % (number % 4), timestamp_ms=timestamp_ms)
+
     names = ("grown", "repartitioned", "regrown")
     for name in names:
         topic = store.topic(name, partitions=2, key_index=name == "repartitioned")
         for number in range(12):
-            topic.append(b"%d" % number, key=b"%d" % (number % 4))
+            append(name, number)
             if number in (5, 11):
                 group_id = f"{name}.lagging" if number == 5 else f"{name}.current"
                 ends = {TopicPartition(name, partition): end for partition, end in topic.end_offsets().items()}
@@ -135,7 +143,7 @@ def write_repartitioned(store: Store) -> None:
     store.topic("regrown").alter(partitions=4)
     for name in names:
         for number in range(12, 16):
-            store.topic(name).append(b"%d" % number, key=b"%d" % (number % 4))
+            append(name, number)
 
 
 def write_interrupted(store: Store, source: Store) -> None:
@@ -267,9 +275,11 @@ def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
     address = {"bootstrap.servers": server.bootstrap, "log_level": 0}
 
     store.topic("idempotent")
-    producer = confluent_kafka.Producer(address | {"enable.idempotence": True})
-    producer.produce("idempotent", b"once", timestamp=NOW_MS)
-    assert producer.flush(30) == 0
+    # One random id in eight is in the range that has since been reserved. Such a producer must be restarted.
+    with mock.patch("kafkalite.server.apis.init_producer_id.new_producer_id", return_value=1000):
+        producer = confluent_kafka.Producer(address | {"enable.idempotence": True})
+        producer.produce("idempotent", b"once", timestamp=NOW_MS)
+        assert producer.flush(30) == 0
 
     settings = {"group.id": "modern", "group.protocol": "consumer", "auto.offset.reset": "earliest"}
     consumer = confluent_kafka.Consumer(address | settings | {"enable.auto.commit": False})
@@ -345,6 +355,10 @@ def write_contents(state: str, layout: str) -> None:
 
 def main() -> None:
     clock.wall_ns = lambda: NOW_MS * 1_000_000
+    if not IS_LAST:
+        for module in ("kafkalite.write.encoder", "kafkalite.producer"):
+            vars(sys.modules[module])["_wall_ns"] = clock.wall_ns  # These have their own reference to the clock.
+
     for layout in LAYOUTS:
         write_layout(layout)
         for state in STATES:

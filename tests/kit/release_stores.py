@@ -7,30 +7,24 @@ a JSON file for each layout has what this version read from it.
 Each run replaces the version's files, until the changelog no longer calls it unreleased. After that they never change.
 """
 
-import hashlib
 import json
 import shutil
 import sys
 import tarfile
 import tempfile
 from contextlib import ExitStack, chdir, closing
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
-import confluent_kafka
-from confluent_kafka import schema_registry
-
 import kafkalite
-from kafkalite import Acl, Store, TopicPartition
+from kafkalite import Store, TopicPartition
 from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
-from kafkalite.formats.records import compression, dead_letter, envelope, kafka_v2
+from kafkalite.formats.records import dead_letter, envelope, kafka_v2
 from kafkalite.mirror import Mirror
 from kafkalite.network.protocol.apis.init_producer_id import INIT_PRODUCER_ID, InitProducerIdRequest
 from kafkalite.network.protocol.apis.produce import PRODUCE, PartitionProduceData, ProduceRequest, TopicProduceData
-from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
 from kafkalite.storage import catalog
 from kafkalite.storage.access import quotas
@@ -39,60 +33,43 @@ from kafkalite.storage.cleaner.scheduler import CleanerScheduler
 from kafkalite.storage.index import checkpoint
 from kafkalite.system import clock
 from kafkalite.tasks import Task, Tasks
-from tests.kit import damage
+from tests.kit import golden_stores
+from tests.kit.golden_stores import (
+    GOLDEN,
+    HOUR,
+    LAYOUTS,
+    NOW,
+    NOW_MS,
+    ROOT,
+    SCHEMAS,
+    format_line,
+    permission_entries,
+    record_lines,
+)
 from tests.kit.wire_client import WireClient, batch_bytes, one_record_batch
 
-ROOT = Path(__file__).parents[2]
 CHANGELOG = ROOT / "CHANGELOG.md"
-RELEASES = ROOT / "tests" / "unit" / "storage" / "golden" / "releases"
-LAYOUTS = {"file": "store.klite", "directory": "store/"}
-NOW = datetime(2013, 1, 1, 12, tzinfo=UTC)
-"""The wall clock stands still at this time while the stores are written."""
-NOW_MS = int(NOW.timestamp()) * 1000
-HOUR = timedelta(hours=1)
-MAX_LITERAL_BYTES = 60
-"""The JSON files have a hash in place of any longer byte string."""
+RELEASES = GOLDEN / "releases"
 TOTALS = "CREATE TABLE totals AS SELECT item, sum(amount) AS total FROM sales GROUP BY item EMIT CHANGES"
-SCHEMAS = {
-    "AVRO": '{"type":"record","name":"Order","fields":[{"name":"item","type":"string"}]}',
-    "JSON": '{"type":"object","properties":{"item":{"type":"string"}}}',
-    "PROTOBUF": 'syntax = "proto3"; message Order { string item = 1; }',
-}
 
 
 def write_repaired(path: str) -> None:
     """Create the store, with offsets that a repair has given up, and a topic that has lost a partition."""
-    with kafkalite.connect(path, segment_bytes=1 << 19) as store:
-        for value in (b"before", b"to be damaged", b"after"):
-            store.topic("repaired").append(value)
+    golden_stores.write_repaired(path)
+    with kafkalite.connect(path) as store:
         store.topic("shrunk", partitions=3).append_many([b"1", b"2", b"3"], keys=[b"a", b"b", b"c"])
-
-    journal_file = min(Path(path).glob("*.segment"), default=Path(path))
-    damage.flip(journal_file, journal_file.read_bytes().index(b"to be damaged"))
-    kafkalite.repair(path)
     kafkalite.repartition(path, "shrunk", 2)
 
 
 def write_cleaned(store: Store) -> None:
     """Write records, and remove some of them in every way."""
-    table = store.topic("table", cleanup_policy="compact", key_index=True)
-    for number in range(10):
-        table.append(b"%d" % number, key=b"%d" % (number % 3))
-    table.append(None, key=b"0")
+    golden_stores.write_removed(store)
 
     events = store.topic("events", key_index=True)
     events.append_many([b"%d" % number for number in range(40)], keys=[b"long"] * 40, expected_key_offset=-1)
     events.append(b"personal data", key=b"erased")
     events.append(b"opened", key=b"k" * 300, expected_key_offset=-1)
     events.delete_key(b"erased")
-
-    for name in ("trimmed", "deleted", "recreated"):
-        store.topic(name).append_many([b"0", b"1", b"2"])
-    store.topic("trimmed").delete_records({0: 2})
-    store.topic("expired", retention_ms=86_400_000).append(b"old", timestamp_ms=0)
-    store.delete_topic("deleted")
-    store.delete_topic("recreated")
-    store.topic("recreated").append(b"new")
     store.compact(purge=True)
 
     # These records are large enough to start new segments.
@@ -108,25 +85,7 @@ def write_cleaned(store: Store) -> None:
 
 def write_records(store: Store) -> None:
     """Write the library's own batches, transactions and offsets."""
-    orders = store.topic("orders", partitions=2, max_message_bytes=4096)
-    orders.append(b"first", key=b"alice", partition=0, headers=[("trace", b"\x01"), ("trace", None), ("é", b"")])
-    orders.append_many([b"", None, b"\xff"], keys=[None, b"bob", b""], partition=1, timestamps_ms=[5000, 0, NOW_MS])
-    orders.alter(partitions=3)
-
-    with store.producer(compression_type="zstd") as producer:
-        producer.send_many(orders, [b"compressed " * 5] * 3, partition=2)
-    store.topic("stamped", message_timestamp_type="LogAppendTime").append(b"stamped", timestamp_ms=1)
-
-    results = store.topic("results")
-    with store.consumer_group("billing", "trimmed", enable_auto_commit=False) as group:
-        assert len(group.poll(timeout=30)) == 1
-        with store.producer(transactional_id="library") as producer, producer.transaction(group) as transaction:
-            transaction.send(results, b"committed")
-    with store.transaction() as transaction:
-        transaction.send(results, b"aborted")
-        transaction.abort()
-
-    store.topic("trimmed").append(b"3")
+    golden_stores.write_native_batches(store)
     store.admin.alter_offsets("gone", {TopicPartition("orders", 0): 1})
     store.admin.delete_group("gone")
     store.topic("large").delete_records({0: 1})
@@ -232,14 +191,7 @@ def write_applications(store: Store) -> None:
     store.sql(TOTALS)
     QueryRunner(store).run(until="end")
 
-    with Registry(store, port=0) as registry, schema_registry.SchemaRegistryClient({"url": registry.url}) as client:
-        for kind, text in SCHEMAS.items():
-            client.register_schema(f"{kind.lower()}-value", schema_registry.Schema(text, kind))
-        client.set_compatibility("avro-value", "FULL")
-        client.register_schema("deleted-value", schema_registry.Schema('"string"', "AVRO"))
-        client.delete_subject("deleted-value")
-    # In the registry's wire format, this is the magic byte, schema id 1, and an order of "tea".
-    store.topic("avro").append(b"\0\0\0\0\x01\x06tea")
+    golden_stores.write_schemas(store, SCHEMAS)
 
     with tempfile.TemporaryDirectory() as directory, kafkalite.connect(f"{directory}/source") as source:
         source.topic("mirrored").append(b"copy")
@@ -260,51 +212,13 @@ def write_as_kafka_clients(store: Store, members: ExitStack) -> None:
     The server and the group members stay open until `members` is closed.
     """
     server = members.enter_context(kafkalite.serve(store, port=0))
-    address = {"bootstrap.servers": server.bootstrap, "log_level": 0}
-    for name in ("codecs", "transactions", "open", "idempotent", "timeless", "shared"):
+    golden_stores.write_with_librdkafka(store, server.bootstrap, members)
+
+    for name in ("idempotent", "timeless"):
         store.topic(name)
-
-    for codec in compression.CODECS:
-        producer = confluent_kafka.Producer(address | {"compression.type": codec, "linger.ms": 1000})
-        producer.produce("codecs", codec * 20, b"key", timestamp=NOW_MS, headers=[("a", b"1"), ("none", None)])
-        producer.produce("codecs", None, timestamp=NOW_MS - 1)
-        assert producer.flush(30) == 0
-
     with WireClient("127.0.0.1", server.port) as client:
         write_idempotent_batch(store, client)
         write_batch_without_timestamp(client)
-
-    consumer = confluent_kafka.Consumer(
-        address | {"group.id": "classic", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
-    )
-    members.callback(consumer.close)
-    consumer.subscribe(["codecs"])
-    assert consumer.poll(30)
-    consumer.commit(offsets=[confluent_kafka.TopicPartition("codecs", 0, 1, "a note")], asynchronous=False)
-
-    store.topic("shared").append_many([b"taken"])
-    sharer = members.enter_context(confluent_kafka.ShareConsumer(address | {"group.id": "sharers"}))
-    sharer.subscribe(["shared"])
-    assert len(sharer.poll(30)) == 1
-    sharer.commit_sync()
-
-    def begin(name: str, topic: str, value: bytes) -> confluent_kafka.Producer:
-        """Return a new producer with the transactional id `name`, whose open transaction has one record."""
-        producer = confluent_kafka.Producer(address | {"transactional.id": name})
-        producer.init_transactions(30)
-        producer.begin_transaction()
-        producer.produce(topic, value, timestamp=NOW_MS)
-        assert producer.flush(30) == 0
-        return producer
-
-    begin("client", "transactions", b"aborted").abort_transaction(30)
-    begin("client", "transactions", b"fenced")
-    begin("client", "transactions", b"committed").commit_transaction(30)
-    offsets = [confluent_kafka.TopicPartition("codecs", 0, 2)]
-    begin("unfinished", "open", b"open").send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
-    store.topic("open").append(b"after the open transaction")
-
-    with WireClient("127.0.0.1", server.port) as client:
         write_renewed_epoch(client)
 
 
@@ -334,13 +248,7 @@ def write_renewed_epoch(client: WireClient) -> None:
 
 
 def write_permissions(store: Store) -> None:
-    store.admin.add_user("alice", "secret")
-    store.admin.add_user("bob", "secret")
-    store.admin.delete_user("bob")
-    store.admin.add_acls(
-        Acl("User:*", "ALL", "TOPIC", "*"),
-        Acl("User:alice", "READ", "GROUP", "bill", "PREFIXED", "10.0.0.1", "DENY"),
-    )
+    golden_stores.write_users_and_acls(store.admin)
     entity = ((quotas.CLIENT_ID, None), (quotas.USER, "alice"))
     quotas.alter_quotas(engine_of(store), entity, {quotas.PRODUCER: 1e6})
 
@@ -372,17 +280,6 @@ def write_layout(name: str) -> None:
     shutil.rmtree("work")
 
 
-def format_line(*fields: object) -> str:
-    """Format fields for the JSON file. The files of past releases depend on this format."""
-    words = []
-    for field in fields:
-        if isinstance(field, bytes) and len(field) > MAX_LITERAL_BYTES:
-            words.append(f"sha256:{hashlib.sha256(field).hexdigest()[:16]}")
-        else:
-            words.append(repr(field))
-    return " ".join(words)
-
-
 def contents(store: Store) -> dict[str, Any]:
     """Return the entries of a store's JSON file, and change nothing.
 
@@ -406,22 +303,7 @@ def contents(store: Store) -> dict[str, Any]:
         ]
     entries["group settings"] = store.admin.group_settings("workers")["share_partition_max_record_locks"]
     entries["store"] = format_line(store.admin.cluster_id, store.settings["segment_bytes"])
-
-    entries["users"] = store.admin.users()
-    entries["acls"] = sorted(
-        format_line(
-            acl.principal,
-            acl.operation,
-            acl.resource_type,
-            acl.resource_name,
-            acl.pattern_type,
-            acl.host,
-            acl.permission,
-        )
-        for acl in store.admin.acls()
-    )
-    entries["quotas"] = [format_line(entity, limits) for entity, limits in quotas.quotas_of(engine_of(store)).items()]
-    return entries
+    return entries | permission_entries(store.admin, quotas.quotas_of(engine_of(store)))
 
 
 def _topic_contents(store: Store, name: str) -> dict[str, Any]:
@@ -433,17 +315,10 @@ def _topic_contents(store: Store, name: str) -> dict[str, Any]:
         setting.name: setting.value for setting in topic.describe_settings() if setting.value != setting.default
     }
 
-    records = []
-    for partition in range(topic.partition_count):
-        records += [
-            format_line(record.partition, record.offset, record.timestamp_ms, record.key, record.value, *record.headers)
-            for record in topic.read(partition)
-        ]
-
     return {
         f"{name}: id, start, stable and end offsets": format_line(topic.topic_id, starts, stable_offsets, ends),
         f"{name}: settings": overrides,
-        f"{name}: records": records,
+        f"{name}: records": record_lines(topic),
     }
 
 

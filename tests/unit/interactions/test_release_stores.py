@@ -7,7 +7,6 @@ an intended change of the format, run `python -m tests.kit.release_stores`.
 import json
 import re
 import struct
-import tarfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -18,7 +17,6 @@ import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
 import kafkalite
-from kafkalite import Store
 from kafkalite.api.store import engine_of
 from kafkalite.formats.codec import internal_records
 from kafkalite.formats.records import compression, control, envelope
@@ -34,9 +32,11 @@ from kafkalite.tasks import Tasks
 from tests.conftest import OpenStore
 from tests.kit import independent_reader as reader
 from tests.kit import release_stores
+from tests.kit.golden_stores import LAYOUTS, NOW_MS, SCHEMAS, unpack
 from tests.kit.manual_clock import ManualClock, until
-from tests.kit.release_stores import LAYOUTS, NOW_MS, RELEASES, SCHEMAS, contents, produce
+from tests.kit.release_stores import RELEASES, contents, produce
 from tests.kit.wire_client import WireClient
+from tests.unit.interactions.golden_kit import set_time, values
 from tests.unit.tasks.kit import deliver, errors_of
 from tests.unit.tasks.workload import Workload
 
@@ -50,18 +50,7 @@ every_layout = pytest.mark.parametrize("layout", LAYOUTS)
 
 
 def extract(version: str, state: str, layout: str, directory: Path) -> Path:
-    with tarfile.open(RELEASES / f"{version}.tar.xz") as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(directory, [file for file in files if file.name.startswith(state)])
-    return directory / state / LAYOUTS[layout]
-
-
-def set_time(monkeypatch: pytest.MonkeyPatch, hours: int) -> None:
-    monkeypatch.setattr(clock, "wall_ns", lambda: (NOW_MS + hours * 3_600_000) * 1_000_000)
-
-
-def values(store: Store, topic: str) -> list[bytes | None]:
-    return [record.value for record in store.topic(topic, create=False).read()]
+    return unpack(RELEASES / f"{version}.tar.xz", state, directory) / LAYOUTS[layout]
 
 
 def test_the_generator_refuses_a_released_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
