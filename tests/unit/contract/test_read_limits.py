@@ -136,7 +136,7 @@ def test_a_resumed_partition_is_fetched_at_once_after_its_buffered_records(store
     with worker_group(store) as group:
         member: Any = group._session.checked_member()
         member.paused.add(next_ready(member))
-        library = member._consumer = Mock(wraps=member._consumer)
+        library = member._client.consumer = Mock(wraps=member._client.consumer)
         while not library.pause.called:
             member.wait(None, Deadline(0.01))
         fill(store, 1, values[600:])
