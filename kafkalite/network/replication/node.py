@@ -585,10 +585,16 @@ class ReplicationNode:
         """
         value = proposed.to_write()
         deadline = clock.Deadline(TAKEOVER_TIMEOUT)
+        reason = "etcd did not answer"
         while not deadline.passed():
-            with contextlib.suppress(EtcdUnavailableError):
+            try:
                 is_written, current = self._etcd.replace(RECORD, stored, value)
+            except EtcdUnavailableError as error:
+                reason = str(error)
+            else:
                 return current if is_written else None
+
+        rarely.warning("%s cannot take over: %s", self.replica_id, reason)  # A full etcd still answers the polls.
         return None
 
     def _has_position(self, position: int, chain: int) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kafkalite.network.replication import etcd as etcd_module
-from kafkalite.network.replication import etcd_history
+from kafkalite.network.replication import etcd_history, node
 from kafkalite.network.replication.etcd import Etcd, EtcdUnavailableError
 from kafkalite.network.replication.etcd_history import USED_BYTES, compact_or_warn
 from kafkalite.network.replication.record import FLOOR, RECORD, LeadershipRecord
@@ -111,6 +111,18 @@ def test_a_user_who_may_not_list_the_keys_gets_the_warning(
 def test_a_full_etcd_is_reported_with_the_remedy(shop: Etcd) -> None:
     with pytest.raises(EtcdUnavailableError, match=f"alarm disarm.*{OPTION}"):
         fill(shop, 10)
+
+
+def test_a_host_says_why_it_cannot_take_over(
+    shop: Etcd, hosts: Hosts, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(node, "TAKEOVER_TIMEOUT", 0.1)
+    with pytest.raises(EtcdUnavailableError):
+        fill(shop, 10)
+
+    hosts.start("abc")
+
+    until(lambda: any("take over" in line and "alarm disarm" in line for line in caplog.messages))
 
 
 def test_running_hosts_compact_their_etcd(etcd: str, hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
