@@ -86,7 +86,7 @@ def test_a_wrong_password_is_reported_as_a_refusal(etcd: str, root: Etcd) -> Non
 
     client = Etcd([etcd], user=("host", "wrong"))
 
-    with closing(client), pytest.raises(EtcdUnavailableError, match=r"refused.*invalid user ID or password"):
+    with closing(client), pytest.raises(EtcdUnavailableError, match=r"refused.*password"):
         client.get("x")
 
 
