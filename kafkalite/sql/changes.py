@@ -30,6 +30,7 @@ class StreamingQuery:
         database = connect()
         literals = as_literals(parameters)
         plan = Interruptible(database)(lambda: Plan(database, store, select, literals, current_time(), handles))
+        plan.check_new()
         self._pipeline = Pipeline(database, plan, RowOutput(), {})
         self._limit = select.limit
         self.may_retract = plan.may_retract

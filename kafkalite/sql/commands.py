@@ -115,6 +115,7 @@ class Creation:
         literals = as_literals(parameters)
         now = current_time()
         self._plan = plan = self._plan_of(statement.body, literals, now)
+        plan.check_new()
 
         options = statement.options
         name = self._target

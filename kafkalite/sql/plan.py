@@ -7,7 +7,7 @@ Syntax trees are DuckDB's: see `syntax`.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -151,7 +151,7 @@ class Plan:
         self.aliases = [item["alias"] for item in node["select_list"]]
 
         self._refuse(self._unsupported_changes(node))
-        self._refuse(self._frozen_clocks(node))
+        self._misleading_clocks = list(self._frozen_clocks(node))
 
         self.uses_offsets = uses_offsets(node)
         node["select_list"] = with_aliases(database, node["select_list"])
@@ -232,7 +232,11 @@ class Plan:
 
     # What is refused
 
-    def _refuse(self, problems: Iterator[tuple[str, str]]) -> None:
+    def check_new(self) -> None:
+        """Raise `UnsupportedError` for what only a stored query may have, because an earlier release accepted it."""
+        self._refuse(self._misleading_clocks)
+
+    def _refuse(self, problems: Iterable[tuple[str, str]]) -> None:
         """Raise `UnsupportedError` for the first problem, if there is one."""
         for construct, alternative in problems:
             raise UnsupportedError(f"{construct} is not supported in a streaming query: {alternative}")

@@ -49,6 +49,7 @@ CREATE TABLE cities AS SELECT city, count(*) AS n, sum(age) AS ages FROM custome
 CREATE TABLE adults AS SELECT city FROM customers WHERE age >= 18 EMIT CHANGES;
 CREATE STREAM numbers WITH (on_error = 'dead_letter') AS SELECT item::INTEGER AS n FROM sales EMIT CHANGES;
 CREATE STREAM decoded AS SELECT item FROM avro EMIT CHANGES;
+CREATE STREAM clocked AS SELECT year(now()) > 2000 AS is_recent FROM sales EMIT CHANGES;
 CREATE STREAM replaced AS SELECT item FROM sales EMIT CHANGES;
 CREATE STREAM failed AS SELECT item::INTEGER AS n FROM sales EMIT CHANGES;
 CREATE STREAM dropped AS SELECT item FROM sales EMIT CHANGES

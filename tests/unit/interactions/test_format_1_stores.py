@@ -110,6 +110,7 @@ def test_a_store_has_what_its_commit_read(store: Store, commit: str, state: str,
 
 @every_commit
 @every_layout
+@pytest.mark.full
 def test_maintenance_keeps_the_contents(open_store: OpenStore, store: Store, path: Path, tmp_path: Path) -> None:
     store.compact()
     before = contents(store)
@@ -312,6 +313,7 @@ def test_the_retry_of_an_idempotent_batch_is_recognized(store: Store) -> None:
 
 @every_commit
 @every_state
+@pytest.mark.full
 def test_an_open_transaction_is_aborted_with_its_offsets(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch, path: Path
 ) -> None:
@@ -328,9 +330,9 @@ def test_an_open_transaction_is_aborted_with_its_offsets(
 
 
 @every_commit
-@every_state
 @pytest.mark.full
 def test_kafka_clients_continue(store: Store) -> None:
+    """The new consumers get their partitions once the sessions of the killed members have expired, after 45 s."""
     remove_permissions(store)
     store.topic("shared").append(b"next")
 
@@ -459,6 +461,7 @@ def test_persistent_queries_continue(store: Store) -> None:
         "located": [("pot", "Oslo"), ("tea", "Oslo"), ("tea", "Oslo"), ("tea", "Rome")],
         "cities": [("Oslo", 1, 7), ("Rome", 1, 41)],
         "adults": [("Rome",)],
+        "clocked": [(True,)] * 4,  # A new query could not use now() in this way.
         "decoded": [("tea",)] * 2,
         "unpacked": [("pot",), ("thé",)],
         "replaced": [("TEA",), ("pot",), ("tea",), ("tea",)],
