@@ -2,7 +2,7 @@
 
 import os
 
-from kafkalite.storage.journal import replacement, superblock
+from kafkalite.storage.journal import own_files, replacement, superblock
 from kafkalite.storage.journal.place import Place
 
 
@@ -12,9 +12,16 @@ def locate_migrated(target: str | os.PathLike[str], *, as_replica: bool = False)
     Only the host that may lead passes `as_replica`. Otherwise a replica is left as it is, and opening it raises.
     """
     place = replacement.locate(target)
-    while (block := superblock.read_old(place.file)) and (as_replica or not block.copy):
+    while _is_due(place, as_replica=as_replica):
         from kafkalite.storage.migration.migrate import try_migrate  # noqa: PLC0415  (most processes never need it)
 
         try_migrate(place)
         place = replacement.locate(place.path)
     return place
+
+
+def _is_due(place: Place, *, as_replica: bool) -> bool:
+    block = superblock.read_old(place.file)
+    if block is None:
+        return own_files.has_old_index(place)
+    return as_replica or not block.copy

@@ -16,7 +16,6 @@ from confluent_kafka import schema_registry
 
 import kafkalite
 from kafkalite import Acl, Store, Topic
-from kafkalite.registry import Registry
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = ROOT / "tests" / "unit" / "storage" / "golden"
@@ -99,6 +98,8 @@ def write_native_batches(store: Store) -> None:
 
 def write_schemas(store: Store, kinds: Iterable[str]) -> None:
     """Register one schema of each kind, and write a record with the first."""
+    from kafkalite.registry import Registry  # The tests of `storage` import this module, and run without the add-ons.
+
     with Registry(store, port=0) as registry, schema_registry.SchemaRegistryClient({"url": registry.url}) as client:
         for kind in kinds:
             client.register_schema(f"{kind.lower()}-value", schema_registry.Schema(SCHEMAS[kind], kind))

@@ -45,6 +45,11 @@ def refuse_other_use(place: Place) -> None:
             f"{place.path} keeps its index in {place.index_directory}, which is another store: rename one of them"
         )
     if not _may_be_index_directory(place.index_directory, place):
+        if own_files.has_old_index(place):
+            raise superblock.OldFormatError(
+                f"{place.path} has the index of an earlier release, which must be rebuilt: connect to it once for "
+                f"writing, or run `kafkalite repair {place.path}`"
+            )
         raise own_files.in_the_way_error(place.index_directory, place)
 
 

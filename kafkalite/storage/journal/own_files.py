@@ -39,6 +39,7 @@ _DISTINCTIVE_NAMES: Final = (
     re.compile(r"index-upload-[0-9a-f]{16}"),
 )
 """The names that no user chooses by chance."""
+_LAST_SCHEMA_WITHOUT_DIRECTORY: Final = 17
 _SECTOR_BYTES: Final = 512
 _LMDB_MAGIC: Final = (0xBEEFC0DE).to_bytes(4, sys.byteorder)
 _LMDB_MAGIC_END: Final = 32
@@ -89,6 +90,14 @@ def is_index_directory(directory: Path, place: Place) -> bool:
     elif all(map(is_remnant, entries)):
         return True
     return _is_signed(directory)  # Another process may have created the directory meanwhile.
+
+
+def has_old_index(place: Place) -> bool:
+    """Return whether a single file's index lies beside it, as it did before there was an index directory."""
+    if place.is_directory or not _is_lmdb(place.index_directory):
+        return False
+    blocks = _superblocks(place.file)
+    return any(block.index_schema <= _LAST_SCHEMA_WITHOUT_DIRECTORY for block in blocks)
 
 
 def _is_signed(directory: Path) -> bool:
@@ -156,9 +165,14 @@ def store_ids(path: Path) -> set[bytes]:
         heads = [_head(file, segment.HEADER_SIZE, superblock.SIZE)]
 
     headers = [segment.decode_header(head) for head in heads]
+    return {found.store_id for found in (*headers, *_superblocks(file)) if found}
+
+
+def _superblocks(file: Path) -> list[superblock.Superblock]:
+    """Return the valid halves of a file's superblock, also of an earlier format."""
     halves = [_head(file, superblock.HALF_SIZE, start) for start in (0, superblock.HALF_SIZE)]
     blocks = [superblock.decode(half, accepts_old=True) for half in halves]
-    return {found.store_id for found in (*headers, *blocks) if found}
+    return [block for block in blocks if block is not None]
 
 
 def require_copy(path: Path, place: Place, own_ids: AbstractSet[bytes]) -> None:

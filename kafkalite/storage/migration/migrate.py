@@ -53,14 +53,17 @@ def try_migrate(place: Place) -> None:
     try:
         with exclusive_access(place, registers_mount=False) as release:
             block = superblock.read_old(place.file)
-            if block is None:
+            if block is not None:
+                replace(place, block, release)
+            elif own_files.has_old_index(place):
+                _remove_old_index(place)  # Format 2 began with the same files beside the store.
+            else:
                 return
-            replace(place, block, release)
     except StoreOpenError:
-        if superblock.read_old(place.file) is not None:
+        if superblock.read_old(place.file) is not None or own_files.has_old_index(place):
             raise StoreVersionError(
-                f"{place.path} has format 1, and cannot be migrated while it is open in {describe_holders(place)}: "
-                "stop all processes of the earlier release, then try again. Nothing was changed"
+                f"{place.path} is from an earlier release, and cannot be migrated while it is open in "
+                f"{describe_holders(place)}: stop all processes of that release, then try again. Nothing was changed"
             ) from None
     except StoreBusyError as error:
         rarely.warning("waiting to migrate %s, which another process may be doing: %s", place.path, str(error))

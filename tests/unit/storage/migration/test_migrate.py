@@ -8,6 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.errors import CorruptRecordError, StoreFullError, StoreLocationError, StoreVersionError
+from kafkalite.storage.index import index
 from kafkalite.storage.journal import frame, superblock
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.migration.migrate import journal_end
@@ -101,12 +102,38 @@ def test_a_store_that_an_old_process_has_open_is_not_migrated(tmp_path, layout):
     with disk.opened(resolve(path).file, write=True) as fd:
         locks = Locks(fd)
         locks.open.share()
-        with pytest.raises(StoreVersionError, match="format 1.* this process"):
+        with pytest.raises(StoreVersionError, match=r"migrated.* this process"):
             kafkalite.connect(path)
         locks.open.release()
 
     assert journal_bytes(path) == journal
     assert_is_whole(path, layout)
+
+
+@pytest.mark.parametrize(("index_schema", "is_old_index"), [(16, True), (index.SCHEMA, False)])
+def test_an_index_beside_a_file_of_format_2_is_replaced_only_if_the_store_has_written_it(
+    tmp_path, index_schema, is_old_index
+):
+    path = old_store(tmp_path, "file")
+    index_file = path.with_name(f"{path.name}-index")
+    lmdb_bytes = index_file.read_bytes()
+    locate_migrated(path)
+    shutil.rmtree(index_file)
+    index_file.write_bytes(lmdb_bytes)
+    with disk.opened(path, write=True) as fd:
+        block = superblock.read_existing(fd, "the store")
+        for step in (1, 2):
+            superblock.write(fd, block._replace(write_number=block.write_number + step, index_schema=index_schema))
+
+    with pytest.raises(StoreVersionError if is_old_index else StoreLocationError):
+        kafkalite.connect(path, read_only=True)
+
+    if is_old_index:
+        assert_is_whole(path, "file")
+    else:
+        with pytest.raises(StoreLocationError):
+            kafkalite.connect(path)
+        assert index_file.read_bytes() == lmdb_bytes
 
 
 @every_layout
@@ -147,7 +174,7 @@ def test_a_damaged_store_is_left_as_it_is(tmp_path, layout, state):
     journal = journal_bytes(path)
     names = names_beside(path)
 
-    with pytest.raises(CorruptRecordError, match="format 1.*damaged"):
+    with pytest.raises(CorruptRecordError, match=r"format 1.*damaged"):
         kafkalite.connect(path)
 
     assert journal_bytes(path) == journal
