@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.benchmarks import report
-from tests.benchmarks.experiments import PROJECT, Row, percentile
+from tests.benchmarks.measuring import PROJECT, Row, percentile
 from tests.benchmarks.peers import PATIENCE_S
 from tests.benchmarks.queues import DJANGO_QUEUES, GATE, QUEUES, STARTS, TASK_QUEUES, WORKERS, Queue
 from tests.kit.procs import AckFile

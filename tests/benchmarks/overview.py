@@ -22,8 +22,8 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from tests.benchmarks import everyday, report
-from tests.benchmarks.experiments import in_turns, seconds_of
+from tests.benchmarks import report, task_applications
+from tests.benchmarks.measuring import in_turns, seconds_of
 from tests.benchmarks.overview_systems import (
     HUEY_TASKS,
     KAFKALITE_TASKS,
@@ -305,7 +305,7 @@ def look_up(system: type[Peer], directory: Path, sizes: Sizes) -> float:
 
 def enqueue(system: type[Peer], directory: Path, sizes: Sizes) -> float:
     calls = [(order,) for _, order in orders(sizes.warm_up + sizes.calls)]
-    with everyday.loaded(APPLICATIONS[system], directory) as app:
+    with task_applications.loaded(APPLICATIONS[system], directory) as app:
         app["warm_up"]()
         seconds = median_call(app["enqueue"], calls, sizes)
         check("number of waiting tasks", app["count_waiting"](), len(calls))
@@ -315,9 +315,9 @@ def enqueue(system: type[Peer], directory: Path, sizes: Sizes) -> float:
 def round_trip(system: type[Peer], directory: Path, sizes: Sizes) -> float:
     application = APPLICATIONS[system]
     seconds = []
-    with everyday.loaded(application, directory) as app:
+    with task_applications.loaded(application, directory) as app:
         app["warm_up"]()
-        with everyday.workers(application, directory):
+        with task_applications.workers(application, directory):
             for _, order in orders(sizes.warm_up + sizes.latencies):
                 pause()
                 start = time.perf_counter()

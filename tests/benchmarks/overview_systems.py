@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 import kafkalite
-from tests.benchmarks import everyday, peers
+from tests.benchmarks import peers, task_applications
 from tests.benchmarks.peers import BATCH_RECORDS
 from tests.benchmarks.queues import POLL_S, WORKERS
 
@@ -297,7 +297,7 @@ class Redis(peers.Redis):
 
 # Tasks. Each module `app` defines `enqueue`, `get_result`, `count_waiting`, `warm_up` and `close`.
 
-KAFKALITE_TASKS: Final = everyday.Application(
+KAFKALITE_TASKS: Final = task_applications.Application(
     source="""
 import os
 from kafkalite.tasks import Tasks
@@ -325,7 +325,7 @@ close = app.close
     worker_arguments="",
 )
 
-HUEY_TASKS: Final = everyday.Application(
+HUEY_TASKS: Final = task_applications.Application(
     source=f"""
 import os
 from huey import SqliteHuey
@@ -347,6 +347,6 @@ count_waiting = app.pending_count
 close = app.storage.close
 close()  # The worker command forks, and a SQLite connection must not cross a fork.
 """,
-    command=everyday.HUEY_APPLICATION.command,
+    command=("-c", task_applications.HUEY_WITHOUT_REDIS),
     worker_arguments=f"app.app -k process -w {WORKERS} --delay {POLL_S} --max-delay {POLL_S} --quiet",
 )

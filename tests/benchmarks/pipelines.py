@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 import kafkalite
 from examples.flights.flights import Flight, read_flights
 from tests.benchmarks import pipeline_stages, report
-from tests.benchmarks.experiments import PROJECT
+from tests.benchmarks.measuring import PROJECT
 from tests.benchmarks.pipeline_stages import Notifier, Stage, Stopwatch, miles_of
 from tests.kit.apache_kafka import KAFKA, apache_kafka, running
 from tests.kit.environments import python_with

@@ -25,7 +25,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafkalite
 from tests.benchmarks import report
-from tests.benchmarks.experiments import Row, percentile
+from tests.benchmarks.measuring import Row, percentile
 from tests.benchmarks.server import VALUE, acknowledge, produce
 from tests.kit.apache_kafka import KAFKA, VARIABLE, formatted
 from tests.kit.ports import reserve_host_ports, reserve_port

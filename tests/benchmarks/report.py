@@ -1,31 +1,26 @@
-"""Formats the results as a table, for a terminal or in Markdown, and as JSON.
+"""Formats the results as a table, for a terminal or in Markdown.
 
-Four tables are written into `docs/benchmarks.md`: those of `overview`, `ledger`, `large` and `server`. In them, every
+`overview`, `wide`, `ledger`, `large` and `server` write their tables into `docs/benchmarks.md`. In them, every
 number is a cost, and every ratio is kafkalite's cost divided by the peer's.
 """
 
 import argparse
 import os
 import platform
-import statistics
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
+import kafkalite
 from kafkalite.system import disk
-from tests.benchmarks.experiments import Effort, Row
-from tests.benchmarks.peers import PEERS, Kafkalite, Machine, Peer
 
-HOW_TO_READ = "In parentheses: the measurement divided by kafkalite's."
 HEADING = "What is measured (lower is better)"
 END = "<!-- end of benchmarks -->"
 PIPED_COLUMNS = 140
 NOTHING = "-"
-
-Samples = dict[type[Peer], list[float]]
 
 
 class Report(Protocol):
@@ -67,7 +62,7 @@ class Conditions:
 
     def describe(self, peer_versions: Sequence[str]) -> str:
         """Return a sentence with the date, the machine, the file system and the versions."""
-        versions = ", ".join([f"kafkalite {Kafkalite.version()}", *peer_versions])
+        versions = ", ".join([f"kafkalite {kafkalite.__version__}", *peer_versions])
         return (
             f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
             f"{self.file_system}, Python {platform.python_version()}; {versions}."
@@ -101,70 +96,11 @@ class Comparison:
     note: str
 
     def table(self) -> list[list[str]]:
-        headings = [HEADING, Kafkalite.name, self.peer_name, f"{Kafkalite.name} / {self.peer_name}"]
+        headings = [HEADING, "kafkalite", self.peer_name, f"kafkalite / {self.peer_name}"]
         return [headings, *(cost.cells() for cost in self.costs)]
 
     def notes(self) -> list[str]:
         return [self.note]
-
-
-class Outcome:
-    """The samples of `python -m tests.benchmarks` by row and peer, in the order of the rounds."""
-
-    def __init__(self, effort: Effort, peers: Sequence[type[Peer]] = PEERS) -> None:
-        self.peers = peers
-        self.effort = effort
-        self.load = os.getloadavg()[0]
-        self.rows: dict[Row, Samples] = {}
-        self.missing = {peer: reason for peer in peers if (reason := peer.missing())}
-
-    def add(self, peer: type[Peer], rows: Sequence[Row], figures: Sequence[float]) -> None:
-        for row, figure in zip(rows, figures, strict=True):
-            self.rows.setdefault(row, {}).setdefault(peer, []).append(figure)
-
-    def notes(self) -> Iterator[str]:
-        """What a reader has to know about these measurements."""
-        yield HOW_TO_READ
-        versions = ", ".join(
-            f"{peer.name} {peer.version()}" for peer in self.peers if peer not in (Machine, *self.missing)
-        )
-        yield (
-            f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
-            f"{platform.system()} {platform.release()}, Python {platform.python_version()}; {versions}. "
-            f"Medians of {self.effort.rounds} round{'s' if self.effort.rounds > 1 else ''}."
-        )
-        for peer, reason in self.missing.items():
-            yield f"Not measured: {peer.name} ({reason})."
-
-    def table(self) -> list[list[str]]:
-        """Headings, then a line for each row."""
-        peers = [peer for peer in self.peers if peer not in self.missing]
-        lines = [["Measurement", *(peer.name for peer in peers)]]
-        for row, samples in self.rows.items():
-            medians = {peer: statistics.median(measurements) for peer, measurements in samples.items()}
-            cells = (
-                f"{number(medians[peer])} ({ratio(medians[peer] / medians[Kafkalite])}x)"
-                if peer in medians
-                else NOTHING
-                for peer in peers[1:]
-            )
-            lines.append([f"{row.name}, {row.unit}", number(medians[Kafkalite]), *cells])
-        return lines
-
-    def document(self) -> dict[str, Any]:
-        """Everything as plain data."""
-        return {
-            "notes": list(self.notes()),
-            "rows": {
-                row.name: {
-                    "unit": row.unit,
-                    "less_is_better": row.is_cost,
-                    "samples": {peer.name: figures for peer, figures in samples.items()},
-                    "medians": {peer.name: statistics.median(figures) for peer, figures in samples.items()},
-                }
-                for row, samples in self.rows.items()
-            },
-        }
 
 
 def number(value: float) -> str:

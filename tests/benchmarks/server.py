@@ -28,7 +28,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 import kafkalite
 from kafkalite.network.protocol.apis.fetch import FETCH
 from tests.benchmarks import report
-from tests.benchmarks.experiments import percentile
+from tests.benchmarks.measuring import percentile
 from tests.kit.apache_kafka import Broker, apache_kafka, running
 from tests.kit.ports import reserve_port
 from tests.kit.wire_client import WireClient

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.benchmarks.everyday import cpu_ns_in
+from tests.benchmarks.measuring import cpu_ns_in
 from tests.benchmarks.peers import Redis
 from tests.kit import chat_site
 

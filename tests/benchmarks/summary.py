@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from xml.sax.saxutils import escape
 
 from tests.benchmarks import overview, report
-from tests.benchmarks.experiments import PROJECT
+from tests.benchmarks.measuring import PROJECT
 
 PAGE: Final = PROJECT / "docs" / "benchmarks.md"
 CHART: Final = PROJECT / "docs" / "images" / "benchmarks.svg"

@@ -3,7 +3,7 @@
 import os
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -13,10 +13,12 @@ import msgspec
 import pyarrow as pa
 
 import kafkalite
+from examples.flights.flights import COLUMN, MISSING, Flight
 from kafkalite.sql.catalog import CHECKPOINT, Catalog
 from kafkalite.sql.persistent import committed_offsets
 from tests.kit.procs import Child
 
+TEXTS: Final = ("carrier", "tailnum", "origin", "dest", "time_hour")
 YEAR_MS: Final = 365 * 86_400_000
 PARTITIONS: Final = 3
 APPEND_RECORDS: Final = 1000
@@ -131,3 +133,19 @@ def _check(store: kafkalite.Store, records: Records, years: int) -> None:
     assert query["read"] == years * len(records.values)
     assert query["written"] == len(closed)
     assert query["late"] == 0
+
+
+def as_object(flight: Flight) -> dict[str, Any]:
+    """A line of the file as a JSON object."""
+    cells = flight.line.split(b",")
+    return {
+        name: None if cells[number] == MISSING else cells[number].decode() if name in TEXTS else int(cells[number])
+        for name, number in COLUMN.items()
+    }
+
+
+def as_records(flights: Iterable[Flight]) -> Records:
+    """Return the flights as records, in the order of their time."""
+    ordered = sorted(flights, key=lambda flight: flight.timestamp_ms)
+    times = [flight.timestamp_ms for flight in ordered]
+    return Records(list(map(as_object, ordered)), [flight.key for flight in ordered], times)

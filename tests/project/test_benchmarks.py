@@ -1,6 +1,5 @@
 """The benchmarks run, and their arithmetic is right; no measurement is asserted."""
 
-import json
 import platform
 import re
 import sys
@@ -13,7 +12,6 @@ import pytest
 import kafkalite
 from kafkalite.system import disk
 from tests.benchmarks import (
-    calls,
     events,
     growth,
     large,
@@ -26,25 +24,10 @@ from tests.benchmarks import (
     server,
     summary,
 )
-from tests.benchmarks.__main__ import main
-from tests.benchmarks.experiments import EXPERIMENTS, QUICK, Experiment, Row, latencies
-from tests.benchmarks.peers import Kafkalite, Redis, Sqlite
+from tests.benchmarks.wide import __main__ as wide
+from tests.benchmarks.wide import rows as wide_rows
 
 PAGE = Path(__file__).parents[2] / "docs" / "benchmarks.md"
-RATE = Row("rate", "1/s", is_cost=False)
-COST = Row("cost", "µs")
-
-
-@pytest.fixture
-def checked_stores(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every store that the benchmarks open is whole when they close it."""
-    close = kafkalite.Store.close
-
-    def check_and_close(store: kafkalite.Store) -> None:
-        assert store.check().ok
-        close(store)
-
-    monkeypatch.setattr(kafkalite.Store, "close", check_and_close)
 
 
 @pytest.fixture
@@ -54,31 +37,28 @@ def markdown_output(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def outcome() -> report.Outcome:
-    """kafkalite at 2, SQLite at 4."""
-    outcome = report.Outcome(QUICK)
-    outcome.add(Kafkalite, (RATE, COST), (2, 2))
-    outcome.add(Sqlite, (RATE, COST), (4, 4))
-    return outcome
+def outcome() -> report.Comparison:
+    return report.Comparison("SQLite", [report.Cost("cost", "µs", 2, 4)], "a note")
 
 
-@pytest.mark.usefixtures("checked_stores")
-@pytest.mark.parametrize("experiment", EXPERIMENTS, ids=lambda experiment: experiment.name)
-def test_every_experiment_measures_all_its_peers(
-    experiment: Experiment, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    assert main(["--quick", "--json", "--only", experiment.name, "--directory", str(tmp_path)]) == 0
-    rows = json.loads(capsys.readouterr().out)["rows"]
-    assert list(rows) == [row.name for row in experiment.rows]
-    for row in rows.values():
-        assert set(row["samples"]) == {peer.name for peer in experiment.peers if not peer.missing()}
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+@pytest.mark.usefixtures("markdown_output")
+def test_wide_measures_a_family_at_another_scale(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    assert wide.main(["read-", "--scale", "0.002", "--directory", str(tmp_path)]) == 0
+
+    cells = [line.split("|")[1:3] for line in capsys.readouterr().out.splitlines() if line.startswith("| read")]
+    assert {name.strip() for name, _ in cells} == {"read-by-time", "read-no-news", "read-reverse"}
+    assert {data.strip() for _, data in cells} == {"200 plain, 1p", "200 plain, 64p"}
     assert not list(tmp_path.iterdir())
 
 
-def test_the_single_append_is_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    assert calls.main(["--events", "1000", "--directory", str(tmp_path)]) == 0
-    shown = capsys.readouterr().out
-    assert [row for row in ("conditional append", "16 processes", "replay, merged") if row not in shown] == []
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_a_wrong_answer_fails_a_row_of_wide(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    row = wide_rows.Row("lossy", "peer", None, lambda _: (lambda _: 9, lambda _: 10))
+
+    with pytest.raises(RuntimeError, match="lossy answers 9"):
+        wide_rows.measure(row)
 
 
 @pytest.mark.usefixtures("markdown_output")
@@ -104,13 +84,6 @@ def test_the_ratio_of_the_event_store_is_kafkalites_cost_over_sqlites() -> None:
     outcome.add("both", "µs", 2, 4)
     outcome.add("one", "s", 2)
     assert outcome.table()[1:] == [["both", "2.00 µs", "4.00 µs", "0.50"], ["one", "2.00 s", "-", "-"]]
-
-
-def test_a_peers_cell_has_its_measurement_and_the_ratio_to_kafkalites(outcome: report.Outcome) -> None:
-    assert [line[:3] for line in outcome.table()[1:]] == [
-        ["rate, 1/s", "2.00", "4.00 (2.0x)"],
-        ["cost, µs", "2.00", "4.00 (2.0x)"],
-    ]
 
 
 def test_the_ratio_of_a_comparison_is_kafkalites_cost_over_the_peers() -> None:
@@ -192,27 +165,15 @@ def test_the_bars_of_the_chart_are_proportional() -> None:
     assert widths == [summary.BARS / 4, summary.BARS]
 
 
-def test_a_missing_peer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", "")
-    outcome = report.Outcome(QUICK)
-    assert Redis.name not in outcome.table()[0]
-    assert any(note.startswith(f"Not measured: {Redis.name} (no ") for note in outcome.notes())
-
-
-def test_only_the_last_latency_ends_after_the_window() -> None:
-    taken = latencies(lambda: None, 0.001)
-    assert sum(taken[:-1]) < 0.001 <= sum(taken)
-
-
 def test_without_rich_the_table_is_markdown(
-    outcome: report.Outcome, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    outcome: report.Comparison, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "rich.console", None)
     report.show(outcome)
-    assert "| rate, 1/s   |      2.00 | 4.00 (2.0x) |" in capsys.readouterr().out
+    assert re.search(r"\| cost +\| +2.00 µs \| 4.00 µs \| +0.50 \|", capsys.readouterr().out)
 
 
-def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: Path) -> None:
+def test_a_page_is_renewed_between_its_marks(outcome: report.Comparison, tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(f"before\n{overview.MARK}\nold\n{report.END}\nafter\n")
     report.renew(page, outcome, overview.MARK)
@@ -220,10 +181,10 @@ def test_a_page_is_renewed_between_its_marks(outcome: report.Outcome, tmp_path: 
     assert text.startswith("before\n")
     assert text.endswith("after\n")
     assert "old" not in text
-    assert report.HOW_TO_READ in text
+    assert "a note" in text
 
 
-def test_a_page_without_marks_is_left_alone(outcome: report.Outcome, tmp_path: Path) -> None:
+def test_a_page_without_marks_is_left_alone(outcome: report.Comparison, tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("mine\n")
     with pytest.raises(ValueError, match="no place"):
@@ -240,11 +201,13 @@ def test_three_hosts_are_shown_beside_each_other_system() -> None:
     assert lines[replicas.OUTAGE.name] == ["3.00 ms", report.NOTHING, "8.00 ms", "8.00 ms"]
 
 
-def test_the_page_has_a_place_for_each_of_its_three_tables() -> None:
+def test_the_page_has_a_place_for_each_of_its_tables() -> None:
     marks = re.findall(r"(?m)^<!-- (?!no-run).*", PAGE.read_text("utf-8"))
 
     assert marks == [
         overview.MARK,
+        report.END,
+        wide.MARK,
         report.END,
         ledger.MARK,
         report.END,
@@ -259,6 +222,7 @@ def test_the_page_lists_every_command() -> None:
     modules = Path(report.__file__).parent.glob("[a-z]*.py")
     commands = {module.stem for module in modules if 'if __name__ == "__main__"' in module.read_text("utf-8")}
     commands.remove("pipeline_stages")  # Only `pipelines` starts it.
+    commands.add("wide")
     section = PAGE.read_text("utf-8").partition("## Run the benchmarks")[2]
 
     assert set(re.findall(r"tests\.benchmarks\.(\w+)", section)) == commands

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from tests.benchmarks import everyday, jobs, large, ledger, lone, overview, pipelines, queues, replicas, report, summary
+from tests.benchmarks import jobs, large, ledger, overview, pipelines, queues, replicas, report, summary
+from tests.benchmarks.wide import __main__ as wide
 
 pytestmark = pytest.mark.release
 
@@ -57,18 +58,15 @@ def test_pipelines_are_measured(target: str, tmp_path: Path, capsys: pytest.Capt
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.needs("redis-server")
-def test_everyday_work_is_measured_and_leaves_no_process_behind(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert everyday.main(["--rounds", "1", "--directory", str(tmp_path)]) == 0
+@pytest.mark.needs("sqlite3", "jq")
+def test_every_row_of_wide_agrees_with_its_peer(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"{wide.MARK}\n{report.END}\n", "utf-8")
 
-    shown = capsys.readouterr().out
-    assert shown.count(" µs |") == 2 * len(everyday.ROWS)
-    assert not list(tmp_path.iterdir())
-    for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
-            assert not (process / "cwd").readlink().is_relative_to(tmp_path)
+    assert wide.main(["--scale", "0.1", "--directory", str(tmp_path), "--markdown", str(page)]) == 0
+
+    assert row_names(page, wide.MARK)[2:] == row_names(summary.PAGE, wide.MARK)[2:]
+    assert list(tmp_path.iterdir()) == [page]
 
 
 @pytest.mark.needs("redis-server")
@@ -86,12 +84,6 @@ def test_the_overview_is_measured_and_leaves_no_process_behind(tmp_path: Path) -
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # It has exited, or belongs to another user.
             assert not (process / "cwd").readlink().is_relative_to(tmp_path)
-
-
-def test_lone_jobs_and_transactions_are_measured(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert lone.main(["--rounds", "1", "--count", "2", "--directory", str(tmp_path)]) == 0
-    assert capsys.readouterr().out.count("flushed ") == 2 * len(lone.ROWS)
-    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize(("numbers", "problem"), [((0, 2), r"not run: \[1\]"), ((0, 1, 1, 2), r"than once: \[1\]")])

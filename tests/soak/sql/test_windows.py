@@ -6,7 +6,6 @@ import pytest
 
 from examples.flights.flights import read_flights
 from tests.benchmarks import windows
-from tests.benchmarks.sql import as_records
 
 YEARS = 20
 MAX_GROWTH_MIB = 20
@@ -23,7 +22,7 @@ MAX_GROWTH_MIB = 20
 )
 def test_state_and_memory_stay_flat(tmp_path: Path, backlog: bool, remote: bool) -> None:
     """January is replayed in 20 years. Each has about 1,600 groups, and `replay` compares all rows with DuckDB's."""
-    records = as_records(read_flights().rows)
+    records = windows.as_records(read_flights().rows)
     earlier = [time_ms - YEARS * windows.YEAR_MS for time_ms in records.timestamps_ms]  # the future closes no window
     records = records._replace(timestamps_ms=earlier)
     years = windows.replay(tmp_path / "flights.klite", records, YEARS, backlog=backlog, remote=remote)
