@@ -12,6 +12,7 @@ Modules:
     periods         selects records by their timestamps
     batches         deserializes what a backend returns
     history         reads the records of one key
+    tail            finds the last records of each partition
     reverse         reads from the newest record to the oldest
     key_list        lists the keys of a topic
     checked_reads   makes a read count in the transaction that consumes it

@@ -4,15 +4,13 @@ A read stays between the log start offset of a partition and its end offset, or 
 a reader that compaction overtakes moves its end past the replacement (`kafkalite.backend.catch_up`).
 """
 
-from collections import deque
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
 from kafkalite.backend.catch_up import CatchUpReader
-from kafkalite.backend.protocols import Backend, Fetched, Range, Reader, Source, Topics
+from kafkalite.backend.protocols import Backend, Range, Reader, Source, Topics
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import ConfigError, OffsetOutOfRangeError
@@ -21,18 +19,22 @@ from kafkalite.system import clock
 from kafkalite.system.wakeup import Wait
 
 MAX_OFFSET: Final = 2**63 - 1
-MIN_TAIL_CHUNK: Final = 64
-"""The fewest offsets that `tail_offsets` reads at a time, after its first chunk did not have enough records."""
-TAIL_CHUNK_GROWTH: Final = 4
-"""The factor by which each chunk of `tail_offsets` is larger than the previous one."""
 
 
 def open_reader(backend: Backend, sources: Sequence[Source], until: Until, wait: Wait | None) -> Reader:
     """Return a reader of sources whose ranges were resolved from `until`."""
+    if until is not None:
+        # A program that polls for news finds most partitions unchanged, and those need no reader.
+        sources = [_without_empty_ranges(source) for source in sources]
+
     reader = backend.reader(sources, follow=until is None, wait=wait)
     if until == "end":
         return catching_up(backend, reader, sources, wait)
     return reader
+
+
+def _without_empty_ranges(source: Source) -> Source:
+    return source._replace(ranges=[offsets for offsets in source.ranges if offsets.start != offsets.end])
 
 
 def catching_up(
@@ -46,73 +48,21 @@ def catching_up(
     return CatchUpReader(backend.topics, reader, sources, reopen, max_records)
 
 
-def tail_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> dict[int, Range]:
-    """Return, by partition, the offsets of its last `counts[partition]` records.
-
-    Transaction markers, aborted records and compaction leave offsets without a record. So this reads backward in
-    growing chunks, until it has seen enough records.
-    """
-    bounds = backend.topics.stable_bounds(source.topic, list(counts))
-    log_starts = {partition: log_start for partition, (log_start, _) in bounds.items()}
-    ends = {partition: end for partition, (_, end) in bounds.items()}
-
-    tail_starts = dict(ends)
-    missing_counts = dict(counts)
-    chunk_sizes = dict(counts)
-    while True:
-        # Each partition that still lacks records gets the chunk before its tail.
-        chunks = []
-        for partition, tail_start in tail_starts.items():
-            if missing_counts[partition] and tail_start > log_starts[partition]:
-                chunk_start = max(log_starts[partition], tail_start - chunk_sizes[partition])
-                chunks.append(Range(partition, chunk_start, tail_start))
-        if not chunks:
-            break
-
-        # A chunk that begins at the log start offset, and cannot have too many records, is taken without reading it.
-        chunks_to_read = []
-        for chunk in chunks:
-            reaches_log_start = chunk.start == log_starts[chunk.partition]
-            may_have_too_many = chunk_sizes[chunk.partition] > missing_counts[chunk.partition]
-            if may_have_too_many or not reaches_log_start:
-                chunks_to_read.append(chunk)
-        offsets_by_partition = _last_offsets(backend, source._replace(ranges=chunks_to_read), missing_counts)
-
-        for partition, chunk_start, _ in chunks:
-            offsets = offsets_by_partition.get(partition, ())
-            missing_counts[partition] -= len(offsets)
-            tail_starts[partition] = chunk_start if missing_counts[partition] else offsets[0]
-            chunk_sizes[partition] = max(MIN_TAIL_CHUNK, TAIL_CHUNK_GROWTH * chunk_sizes[partition])
-
-    return {partition: Range(partition, start, ends[partition]) for partition, start in tail_starts.items()}
-
-
-def _last_offsets(backend: Backend, source: Source, counts: Mapping[int, int]) -> Mapping[int, Sequence[int]]:
-    """Read the source's ranges. Return, by partition, the offsets of the last `counts[partition]` records in them."""
-    last_offsets: dict[int, deque[int]] = {}
-    for partition, _, _ in source.ranges:
-        max_count = min(counts[partition], MAX_OFFSET)  # A larger `maxlen` would raise OverflowError.
-        last_offsets[partition] = deque(maxlen=max_count)
-
-    def collect(fetched: Fetched) -> None:
-        last_offsets[fetched.partition].extend(fetched.columns.offsets)
-
-    reader = backend.reader([source], follow=False, wait=None)
-    with suppress(StopIteration):
-        while True:
-            reader.take(collect, None)
-    return last_offsets
-
-
 def resolve_range(
     topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
 ) -> list[Range]:
-    """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`."""
+    """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`.
+
+    A read with an end selects its records by time afterward (`api.periods`), so it may begin before a time in `start`.
+    """
     # Only two mappings select partitions. Saved offsets alone must not, because they lack those that were empty.
     if isinstance(start, Mapping) and isinstance(until, Mapping):
         partitions = [partition for partition in partitions if partition in start or partition in until]
     bounds = topics.stable_bounds(topic, partitions)
-    starts = _resolve_position(topics, topic, bounds, start, "start")
+    if isinstance(start, datetime | timedelta):
+        starts = topics.offsets_for_time(topic, partitions, timestamp_of(start, "start"), is_exact=until is None)
+    else:
+        starts = _resolve_position(topic, bounds, start, "start")
     if len(starts) < len(bounds):
         starts = {partition: starts.get(partition, log_start) for partition, (log_start, _) in bounds.items()}
 
@@ -121,7 +71,7 @@ def resolve_range(
     if until is not None:
         ends = {partition: end for partition, (_, end) in bounds.items()}
         if until != "end":
-            ends |= _resolve_position(topics, topic, bounds, until, "until")
+            ends |= _resolve_position(topic, bounds, until, "until")
 
     for partition, offset in starts.items():
         log_start, end = bounds[partition]
@@ -138,15 +88,13 @@ def resolve_range(
 
 
 def _resolve_position(
-    topics: Topics, topic: TopicState, bounds: Mapping[int, tuple[int, int]], position: Any, name: str
+    topic: TopicState, bounds: Mapping[int, tuple[int, int]], position: Any, name: str
 ) -> dict[int, int]:
     """Convert the argument `name` to an offset for each partition in `bounds`. A mapping may omit partitions."""
     if position == "earliest":
         return {partition: log_start for partition, (log_start, _) in bounds.items()}
     if position == "latest":
         return {partition: end for partition, (_, end) in bounds.items()}
-    if isinstance(position, datetime | timedelta):
-        return topics.offsets_for_time(topic, list(bounds), timestamp_of(position, name))
 
     if isinstance(position, Mapping):
         for partition in position:

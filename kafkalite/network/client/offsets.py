@@ -40,9 +40,14 @@ def bounds(
 
 
 def offsets_for_time(
-    look_up: Lookup, topic: TopicState, partitions: Sequence[int], timestamp_ms: int
+    look_up: Lookup,
+    topic: TopicState,
+    partitions: Sequence[int],
+    timestamp_ms: int,
+    *,
+    is_exact: bool = True,  # noqa: ARG001  (`Topics.offsets_for_time` has it)
 ) -> dict[int, int]:
-    """Return each partition's first offset at or after a timestamp, or its end offset if there is none."""
+    """Return each partition's first offset at or after a timestamp, or else its end. The result is always exact."""
     ends = look_up(topic, partitions, LATEST, True)
     offsets = look_up(topic, partitions, max(0, timestamp_ms), True)
     return {number: ends[number] if offset == NO_RECORD else offset for number, offset in offsets.items()}

@@ -13,6 +13,7 @@ import kafkalite
 from kafkalite import RecordBatch, aio
 from kafkalite.aio.context import Context
 from kafkalite.api.store import engine_of
+from kafkalite.api.tail import MAX_KEPT_RECORDS
 from kafkalite.errors import (
     ClosedError,
     ConcurrentUseError,
@@ -342,7 +343,12 @@ def test_a_scan_for_a_key_yields_and_can_be_canceled(method: str, policy: str) -
             for _ in range(batch_count):
                 await topic.append_many([b""] * 600, keys=[b"common"] * 600)
             await topic.append(b"last", key=b"rare")
-            matches = topic.read(key=b"rare", until=None) if method == "follow" else getattr(topic, method)(key=b"rare")
+            if method == "follow":
+                matches = topic.read(key=b"rare", until=None)
+            elif method == "tail":
+                matches = topic.tail(MAX_KEPT_RECORDS + 1, key=b"rare")  # A shorter one finishes its scan in a thread.
+            else:
+                matches = getattr(topic, method)(key=b"rare")
             await anext(matches)
 
             scanning = asyncio.ensure_future(anext(matches))
