@@ -31,7 +31,7 @@ def names_of(place: Place) -> Iterator[Path]:
     """Every name that kafkalite derives from a store's path, or from that of its backup."""
     yield from (place.run, place.run / "page", place.run / "members", place.run / "members" / "x", place.run / "x")
     yield from (place.index, place.index_lock, place.new_index, Path(f"{place.new_index}-lock"), place.checkpoint)
-    yield from (place.upload_state("0" * 16), place.replacement, place.intent, place.vacuumed)
+    yield from (place.upload_state("0" * 16), place.replacement, place.intent, place.replaced)
     yield from (place.session, place.reserve, place.index_superblock, Path(f"{place.path}.damaged-1"))
     if not place.is_directory:
         yield from (place.index_directory, place.index_directory / ".gitignore")
