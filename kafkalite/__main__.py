@@ -3,17 +3,26 @@
 The library does not need click and rich; the extra `cli` installs them.
 """
 
+import atexit
+import gc
 import sys
+from typing import Final
 
 from kafkalite.errors import UnsupportedError
 from kafkalite.runtime.extras import Extra
 from kafkalite.runtime.log import traceback_text
 from kafkalite.system import descriptors, init_process, streams
 
+COMMANDS_WITH_USER_CODE: Final = frozenset({"tasks", "work"})
+
 
 @init_process.terminable()
 def main() -> None:
     """Run the command line. Exits 2 if the extra `cli` is missing or too old, 130 on Ctrl-C."""
+    if COMMANDS_WITH_USER_CODE.isdisjoint(sys.argv):
+        # The collections at exit take a sixth of a short command's time, and only a user's objects may need them.
+        atexit.register(gc.freeze)
+
     try:
         with Extra("the command line", "cli", "click", "rich-click", "rich"):
             from kafkalite.cli import cli  # noqa: PLC0415  (it needs the extra)

@@ -14,6 +14,7 @@ Modules:
     service         what the long-running commands share
 
     output          prints tables, JSON and messages
+    styled          does that with rich, on a terminal
     progress_bar    shows the progress of a long call
     record_format   the format strings of `consume` and `produce`
     decoding        converts between keys or values and their text

@@ -14,25 +14,22 @@ rich omits color and progress where the output is not a terminal, and respects N
 
 import contextlib
 import errno
-import logging
 import sys
 from collections.abc import Iterator, Mapping
-from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, NoReturn
 
 import rich_click as click
 from click.exceptions import Exit
 from click.shell_completion import CompletionItem
-from rich.console import Console
-from rich.text import Text
 
 from kafkalite import KafkaliteError, __version__
+from kafkalite.cli import output
 from kafkalite.cli.command import StoreCommand, looks_like_store
 from kafkalite.config import without_login
 from kafkalite.runtime.extras import HAS_NETWORK, NETWORK_IS_MISSING
-from kafkalite.runtime.log import printable, progress_display
-from kafkalite.system import background, log_lines, streams
+from kafkalite.runtime.log import CRITICAL, ERROR, printable, progress_display
+from kafkalite.system import background, streams
 
 FAILED = 1
 INTERRUPTED = 130
@@ -78,6 +75,8 @@ class LazyGroup(click.RichGroup):
         if not name.startswith("-") and self.get_command(ctx, name) is None and not ctx.resilient_parsing:
             if name in NETWORK_COMMANDS and not HAS_NETWORK:
                 raise CommandFailedError(f"kafkalite {name} {NETWORK_IS_MISSING}")
+
+            from difflib import get_close_matches  # noqa: PLC0415  (only a mistake needs it)
 
             names = self.list_commands(ctx)
             similar_names = get_close_matches(name, names, n=1)
@@ -131,7 +130,7 @@ class RootCommand(LazyGroup):
                 result = super().invoke(ctx)
             sys.stdout.flush()  # This detects a closed pipe before the interpreter exits.
         except (KafkaliteError, CommandFailedError) as error:
-            show_error(error)
+            output.print_error(error)
             ctx.exit(FAILED)
         except KeyboardInterrupt:
             ctx.exit(INTERRUPTED)
@@ -140,19 +139,26 @@ class RootCommand(LazyGroup):
             if streams.is_broken_pipe(error):
                 ctx.exit(BROKEN_PIPE)
             if error.errno == errno.EADDRINUSE:
-                show_error(CommandFailedError(f"{error}: choose another port"))
+                output.print_error(CommandFailedError(f"{error}: choose another port"))
             else:
-                show_error(error)
+                output.print_error(error)
             ctx.exit(FAILED)
         except click.ClickException as error:
+            from kafkalite.system import log_lines  # noqa: PLC0415  (logging is slow to import)
+
             error.message = printable(log_lines.redacted(error.message))  # type: ignore[misc]  # click prints it
-            if not log_lines.write_json(logging.ERROR, error.format_message()):
+            if not log_lines.write_json(ERROR, error.format_message()):
                 raise
             ctx.exit(error.exit_code)
         except Exception as error:
             if background.hidden_interrupt(error):
                 ctx.exit(INTERRUPTED)
-            if isinstance(error, Exit) or not log_lines.write_json(logging.CRITICAL, repr(error), error):
+            if isinstance(error, Exit):
+                raise
+
+            from kafkalite.system import log_lines  # noqa: PLC0415
+
+            if not log_lines.write_json(CRITICAL, repr(error), error):
                 raise
             ctx.exit(FAILED)
 
@@ -193,14 +199,6 @@ def fail() -> NoReturn:
 def examples(*commands: str) -> str:
     """Return a help epilog with one example per line."""
     return "\n\n".join(["Examples:", *(f"$ {command}" for command in commands)])
-
-
-def show_error(error: Exception) -> None:
-    """Print an error as one line on standard error, without its line breaks."""
-    message = " ".join(str(error).split())
-    line = printable(log_lines.redacted(message)) or type(error).__name__
-    if not log_lines.write_json(logging.ERROR, line):
-        Console(stderr=True, soft_wrap=True).print(Text.assemble(("kafkalite: ", "bold red"), line))
 
 
 COMMAND_GROUPS = {
@@ -264,10 +262,10 @@ HELP_LAYOUT = {
     cls=RootCommand,
     lazy_commands=COMMANDS,
     panels=[click.RichCommandPanel(title, list(summaries)) for title, summaries in COMMAND_GROUPS.items()],
-    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    # `click.rich_config` would import rich, even for a command in a pipe.
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100, "rich_help_config": HELP_LAYOUT},
     epilog=examples("kafkalite info shop.klite", "kafkalite consume shop.klite orders -o -10"),
 )
-@click.rich_config(HELP_LAYOUT)
 @click.version_option(__version__, message="kafkalite %(version)s")
 def cli() -> None:
     """The SQLite of Kafka: topics in one file, for any number of processes.

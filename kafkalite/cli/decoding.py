@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Sequence
-from typing import Any, Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final
 
 import kafkalite
 from kafkalite.cli.options import get_topic
@@ -12,7 +13,9 @@ from kafkalite.errors import DeserializationError
 from kafkalite.formats.serde import MSGPACK, recorded
 from kafkalite.formats.serde.base import failed_read
 from kafkalite.formats.serde.plain import IntSerde
-from kafkalite.formats.tables.registered import Schemas
+
+if TYPE_CHECKING:
+    from kafkalite.formats.tables.registered import Schemas
 
 _ASKS_FOR_BYTES: Final = {"key": r"%K|%k\{(hex|base64|int)", "value": r"%V|%v\{(hex|base64|int)"}
 
@@ -55,15 +58,24 @@ class Decoder:
     def __init__(self, store: kafkalite.Store, topics: Sequence[str], template: str) -> None:
         self._topics = {name: get_topic(store, name) for name in topics}
         self._formats: dict[str, str] = {}
-        self._schemas = Schemas(store)
+        self._store = store
         self._parts = [part for part, pattern in _ASKS_FOR_BYTES.items() if not re.search(pattern, template)]
         self._has_warned = False
 
+    @cached_property
+    def _schemas(self) -> "Schemas":
+        from kafkalite.formats.tables.registered import Schemas  # noqa: PLC0415  (slow to import)
+
+        return Schemas(self._store)
+
     def start_batch(self, records: Sequence[RawRecord]) -> bool:
         """Return whether any key or value of a batch has a binary format, or may have a schema id."""
-        if not records:
+        if not records or not self._needs_decoding(records):
             return False
         self._schemas.expire()
+        return True
+
+    def _needs_decoding(self, records: Sequence[RawRecord]) -> bool:
         key_format, value_format = self._topics[records[0].topic].formats
         self._formats = {"key": key_format, "value": value_format}
         if key_format in recorded.BINARY_FORMATS or value_format in recorded.BINARY_FORMATS:

@@ -15,7 +15,6 @@ their help says so.
 import functools
 import re
 from collections.abc import Callable
-from difflib import get_close_matches
 from importlib import import_module
 from typing import Any, BinaryIO, Final
 
@@ -27,7 +26,6 @@ from click.shell_completion import CompletionItem
 import kafkalite
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.command import ARGUMENT, ENVIRONMENT, OPTION, store_of
-from kafkalite.cli.input_files import InputError, InputFile
 from kafkalite.cli.position import PositionType
 from kafkalite.config import without_login
 from kafkalite.errors import StoreNotFoundError, UnknownTopicError
@@ -206,6 +204,8 @@ def read_settings(_: click.Context, __: click.Parameter, file: BinaryIO | None) 
     """Parse a file of NAME=VALUE lines, as Kafka's tools do. `#` starts a comment line."""
     if file is None:
         return None
+    from kafkalite.cli.input_files import InputError, InputFile  # noqa: PLC0415  (slow to import)
+
     try:
         with file:
             lines = [line.strip() for line in InputFile("the file", file, has_option=False).text()]
@@ -282,6 +282,8 @@ def _topic_hint(opened: kafkalite.Store, missing_name: str) -> str:
     names = opened.topics()
     if not names:
         return f"it has none; `kafkalite topic create {opened.location} {missing_name}` creates one"
+
+    from difflib import get_close_matches  # noqa: PLC0415  (only a mistake needs it)
 
     similar_names = get_close_matches(missing_name, names, n=1)
     if similar_names:

@@ -7,6 +7,7 @@ Results go to standard output, everything else (notes, progress) to standard err
     print_json(value)               one JSON value on one line; bytes as text, see `json_member`
     print_line(text)                one line
     print_message(*lines)           a message on standard error
+    print_error(error)              an error on standard error
     progress(what, total, unit)     a bar that appears after a second, only on a terminal
     count  size  format_…           human-readable numbers
 
@@ -15,54 +16,45 @@ rich adds color on a terminal unless NO_COLOR is set. If the output pipe is clos
 BrokenPipeError, which the root command handles quietly.
 """
 
+# ruff: noqa: PLC0415  (rich and logging are slow to import, and most commands in a pipe need neither)
+
 import base64
-import contextlib
 import json
-import logging
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import rich_click as click
-from rich.console import Console
-from rich.markup import escape
-from rich.progress import (
-    BarColumn,
-    DownloadColumn,
-    MofNCompleteColumn,
-    Progress,
-    ProgressColumn,
-    SpinnerColumn,
-    Task,
-    TaskProgressColumn,
-    TextColumn,
-    TimeElapsedColumn,
-    TransferSpeedColumn,
-)
-from rich.table import Table
-from rich.text import Text
 
 from kafkalite.model import utc_time
-from kafkalite.runtime.log import UNPRINTABLE, printable
+from kafkalite.runtime.log import ERROR, INFO, UNPRINTABLE, printable
 from kafkalite.runtime.log import plural as plural  # noqa: PLC0414  (commands use it from here)
-from kafkalite.system import log_lines
+from kafkalite.runtime.noop import do_nothing
+from kafkalite.system import disk
+
+if TYPE_CHECKING:
+    from rich.table import Table
 
 Unit = Literal["bytes", "items", "percent"]
-SILENT_SECONDS: Final = 1.0
-STEP_SECONDS: Final = 0.1
+_TERMINAL_VARIABLES: Final = ("FORCE_COLOR", "TTY_COMPATIBLE")
+"""With these, rich may treat a pipe as a terminal."""
 _SIZES: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
-def console() -> Console:
-    """Return a console for the current standard output."""
-    return Console(highlight=False, soft_wrap=True)
+def is_terminal(*, stderr: bool = False) -> bool:
+    """Return whether standard output is a terminal, or else standard error."""
+    stream = sys.stderr if stderr else sys.stdout
+    if stream is None or not (
+        stream.isatty() or any(disk.environment_variable(name, "") for name in _TERMINAL_VARIABLES)
+    ):
+        return False
 
+    from kafkalite.cli import styled
 
-def is_terminal() -> bool:
-    """Return whether standard output is a terminal."""
-    return console().is_terminal
+    return styled.console(stderr=stderr).is_terminal
 
 
 # Results
@@ -71,21 +63,22 @@ def is_terminal() -> bool:
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> None:
     """Print a table with rich on a terminal, or as plain columns in a pipe. Columns in `right` are right-aligned."""
     if is_terminal():
-        Console(highlight=False).print(table_of(columns, rows, right=right))
+        from kafkalite.cli import styled
+
+        styled.print_table(table_of(columns, rows, right=right))
     else:
-        _print_plain(columns, [[_cell(value) for value in row] for row in rows], right)
+        _print_plain(columns, _cells(rows), right)
 
 
-def table_of(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> Table:
+def table_of(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> "Table":
     """Return the table that `print_table` shows on a terminal."""
-    table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 2, 0, 0))
-    for column in columns:
-        title = Text(printable(column))
-        justify: Literal["left", "right"] = "right" if column in right else "left"
-        table.add_column(title, justify=justify, overflow="fold", no_wrap=column == "ID")
-    for row in rows:
-        table.add_row(*(Text(_cell(value)) for value in row))
-    return table
+    from kafkalite.cli import styled
+
+    return styled.table(columns, _cells(rows), right)
+
+
+def _cells(rows: Sequence[Sequence[object]]) -> list[list[str]]:
+    return [[_cell(value) for value in row] for row in rows]
 
 
 def _cell(value: object) -> str:
@@ -111,20 +104,28 @@ def _print_plain(columns: Sequence[str], rows: Sequence[Sequence[str]], right: S
 def print_fields(pairs: Mapping[str, object]) -> None:
     """Print names and aligned values, one pair per line. A list has a line for each item."""
     width = max(map(len, pairs), default=0)
-    screen = console()
     for name, value in pairs.items():
         items = value if isinstance(value, list) and value else [value]
         first, *more = map(_cell, items)
-        screen.print(Text.assemble((printable(name).ljust(width), "bold"), "  ", first))
+        _print_labeled(printable(name).ljust(width), f"  {first}")
         for line in more:
-            screen.print(Text(" " * (width + 2) + line))
+            click.echo(" " * (width + 2) + line)
 
 
 def print_heading(text: str) -> None:
     """Print an empty line and a heading."""
-    screen = console()
-    screen.print()
-    screen.print(Text(printable(text), style="bold"))
+    click.echo()
+    _print_labeled(printable(text), "")
+
+
+def _print_labeled(label: str, text: str, *, style: str = "bold", stderr: bool = False) -> None:
+    """Print a line whose label has a style on a terminal."""
+    if is_terminal(stderr=stderr):
+        from kafkalite.cli import styled
+
+        styled.print_labeled(label, text, style, stderr=stderr)
+    else:
+        click.echo(label + text, err=stderr)
 
 
 def print_json(value: object) -> None:
@@ -184,68 +185,39 @@ def preview(data: bytes | None, length: int = 60) -> str:
 
 def print_message(*lines: str) -> None:
     """Print a message on standard error."""
+    from kafkalite.system import log_lines
+
     text = "\n".join(map(printable, lines))
-    if not log_lines.write_json(logging.INFO, text):
-        Console(stderr=True, highlight=False, soft_wrap=True).print(Text(log_lines.redacted(text)))
+    if not log_lines.write_json(INFO, text):
+        _print_labeled("", log_lines.redacted(text), stderr=True)
+
+
+def print_error(error: Exception) -> None:
+    """Print an error as one line on standard error, without its line breaks."""
+    from kafkalite.system import log_lines
+
+    message = " ".join(str(error).split())
+    line = printable(log_lines.redacted(message)) or type(error).__name__
+    if not log_lines.write_json(ERROR, line):
+        _print_labeled("kafkalite: ", line, style="bold red", stderr=True)
 
 
 # Progress
 
 
-@contextlib.contextmanager
-def progress(what: str, total: int | None = None, unit: Unit = "items") -> Iterator[Callable[[int], None]]:
+def progress(
+    what: str, total: int | None = None, unit: Unit = "items"
+) -> AbstractContextManager[Callable[[int], None]]:
     """Show progress: the block calls the given function with the amount done since the last call.
 
     The bar appears on standard error after a second, and is removed at the end. Without a terminal there is none.
     """
-    screen = Console(stderr=True)
-    if not screen.is_terminal:
-        yield lambda _: None
-        return
+    if not is_terminal(stderr=True):
+        return nullcontext(do_nothing)
 
-    bar = Progress(*_columns(total, unit), console=screen, transient=True)
-    task = bar.add_task(escape(printable(what)), total=total)
-    completed = 0
-    next_update = bar.get_time() + SILENT_SECONDS
+    from kafkalite.cli import styled
 
-    def advance(done: int) -> None:
-        nonlocal completed, next_update
-        completed += done
-        now = bar.get_time()
-        if now >= next_update:
-            next_update = now + STEP_SECONDS
-            bar.update(task, completed=completed)
-            bar.start()  # This does nothing once the bar has started.
-
-    try:
-        yield advance
-    finally:
-        bar.stop()
-
-
-def _columns(total: int | None, unit: Unit) -> list[Any]:
-    """Return the columns of a progress display. It has a bar only if the total is known."""
-    columns: list[Any] = [SpinnerColumn(), TextColumn("{task.description}")]
-    if total is not None:
-        columns.append(BarColumn(bar_width=None))
-
-    if unit == "bytes":
-        columns += [DownloadColumn(binary_units=True), TransferSpeedColumn()]
-    elif unit == "percent":
-        columns.append(TaskProgressColumn())
-    elif total is not None:
-        columns += [MofNCompleteColumn(), _Rate()]
-    else:
-        columns += [TextColumn("{task.completed:,.0f}"), _Rate()]
-    return [*columns, TimeElapsedColumn()]
-
-
-class _Rate(ProgressColumn):
-    """The rate per second."""
-
-    def render(self, task: Task) -> Text:
-        """Return the rate, once it is known."""
-        return Text(f"{count(round(task.speed))}/s" if task.speed else "", style="progress.data.speed")
+    return styled.progress(what, total, unit)
 
 
 # Numbers

@@ -22,8 +22,10 @@ after the last field ends a record; without such text, a newline does.
 import base64
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain, repeat
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from kafkalite import Record
@@ -41,7 +43,10 @@ _NUMBER_SIZES: Final = {"big8": 8, "big4": 4, "big2": 2, "byte": 1}
 _STRFTIME: Final = re.compile(r"strftime\[(.*)\]")
 
 RawRecord = Record[Any, Any]
-Printer = Callable[[RawRecord, int], bytes]
+Printer = Callable[[Sequence[RawRecord], int], bytes]
+"""Formats records, given the number of the first one."""
+_PartPrinter = Callable[[Sequence[RawRecord], int], Iterable[bytes]]
+"""Like `Printer`, but returns one literal or field of each record."""
 """Turns a record into bytes. The second argument is the number of records printed before."""
 
 
@@ -92,44 +97,51 @@ def _literal(token: re.Match[str]) -> bytes:
 def printer(text: str, nulls: bytes = b"", escapes: bool = False) -> Printer:
     """Return a function that prints records in a format. For a terminal, pass `escapes`. Raises `FormatError`."""
     printers = [_part_printer(part, nulls, escapes) for part in parse(text)]
-    return lambda record, number: b"".join([print_part(record, number) for print_part in printers])
+    return lambda records, first: b"".join(chain.from_iterable(_parts_by_record(printers, records, first)))
 
 
-def _part_printer(part: Part, nulls: bytes, escapes: bool) -> Printer:
+def _parts_by_record(printers: Sequence[_PartPrinter], records: Sequence[RawRecord], first: int) -> Iterator[Any]:
+    """Return the printed parts of each record. They are printed column by column, which needs few Python calls."""
+    return zip(*[print_part(records, first) for print_part in printers], strict=True)
+
+
+def _part_printer(part: Part, nulls: bytes, escapes: bool) -> _PartPrinter:
     """Return the printer of one literal or field. With `escapes`, text without a modifier is made printable."""
     if isinstance(part, bytes):
-        return lambda _, __: part
+        return lambda records, _: repeat(part, len(records))
 
-    numbers: dict[str, Callable[[RawRecord, int], int]] = {
-        "p": lambda record, _: record.partition,
-        "o": lambda record, _: record.offset,
-        "i": lambda _, number: number,
-        "T": lambda record, _: len(record.topic.encode()),
-        "K": lambda record, _: len(record.key or b""),
-        "V": lambda record, _: len(record.value or b""),
-        "H": lambda record, _: len(record.headers),
+    numbers: dict[str, Callable[[RawRecord], int]] = {
+        "p": attrgetter("partition"),
+        "o": attrgetter("offset"),
+        "T": lambda record: len(record.topic.encode()),
+        "K": lambda record: len(record.key or b""),
+        "V": lambda record: len(record.value or b""),
+        "H": lambda record: len(record.headers),
     }
     if part.letter in numbers:
         number_of = numbers[part.letter]
         number_text = _number(part)
-        return lambda record, number: number_text(number_of(record, number))
+        return lambda records, _: map(number_text, map(number_of, records))
+    if part.letter == "i":
+        index_text = _number(part)
+        return lambda records, first: map(index_text, range(first, first + len(records)))
     if part.letter == "d":
         time_text = _time(part)
-        return lambda record, _: time_text(record.timestamp_ms)
+        return lambda records, _: [time_text(record.timestamp_ms) for record in records]
     if part.letter == "h":
-        return _headers(part, nulls, escapes)
+        headers_text = _headers(part, nulls, escapes)
+        return lambda records, _: map(headers_text, records)
 
     texts: dict[str, Callable[[RawRecord], bytes | None]] = {
         "t": lambda record: record.topic.encode(),
-        "k": lambda record: record.key,
-        "v": lambda record: record.value,
+        "k": attrgetter("key"),
+        "v": attrgetter("value"),
     }
     if part.letter not in texts:
         raise FormatError(f"%{part.letter} is not a field: use %t %p %o %d %k %v %h, %T %K %V %H and %i")
     data_of = texts[part.letter]
     as_text = _text(part, escapes)
-    # This runs for every record, so it is a single expression without further calls.
-    return lambda record, _: nulls if (data := data_of(record)) is None else as_text(data)
+    return lambda records, _: [nulls if data is None else as_text(data) for data in map(data_of, records)]
 
 
 def _number(part: FormatField) -> Callable[[int], bytes]:
@@ -179,7 +191,7 @@ def _escaped(data: bytes) -> bytes:
     return printable(readable_blob(data)).encode()
 
 
-def _headers(part: FormatField, nulls: bytes, escapes: bool) -> Printer:
+def _headers(part: FormatField, nulls: bytes, escapes: bool) -> Callable[[RawRecord], bytes]:
     """Print each header in its own format; by default k=v, with commas between."""
     header_parts = parse("%k=%v" if part.modifier is None else part.modifier)
     if any(isinstance(item, FormatField) and item.letter not in "kv" for item in header_parts):
@@ -187,10 +199,10 @@ def _headers(part: FormatField, nulls: bytes, escapes: bool) -> Printer:
     separator = b"," if part.modifier is None else b""
     printers = [_part_printer(item, nulls, escapes) for item in header_parts]
 
-    def text(record: RawRecord, number: int) -> bytes:
+    def text(record: RawRecord) -> bytes:
         # Each header takes the place of the key and the value, so that the printers of %k and %v apply.
         as_records = [record._replace(key=name.encode(), value=value) for name, value in record.headers]
-        return separator.join(b"".join([print_part(pair, number) for print_part in printers]) for pair in as_records)
+        return separator.join(map(b"".join, _parts_by_record(printers, as_records, 0)))
 
     return text
 

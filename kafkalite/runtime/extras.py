@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable
 from importlib.util import find_spec
+from pathlib import Path
 from threading import current_thread, main_thread
 from typing import Final
 
@@ -103,14 +104,20 @@ class Extra:
 
 def _versions(package: str) -> list[str]:
     """Return the versions of the imported module and of the installed package, as far as they are known."""
-    from importlib import metadata  # noqa: PLC0415  (slow to import)
-
-    module = sys.modules.get(package.replace("-", "_"))
+    module_name = package.replace("-", "_")
     # Reading `__version__` as an attribute could call the module's `__getattr__`, which may warn.
-    namespace = getattr(module, "__dict__", {})
-    installed_versions = [distribution.version for distribution in metadata.distributions(name=package)]
-    versions = (namespace.get("__version__"), *installed_versions[:1])
+    namespace = getattr(sys.modules.get(module_name), "__dict__", {})
+    versions = (namespace.get("__version__"), _installed_version(module_name))
     return [str(version) for version in versions if version]
+
+
+def _installed_version(module_name: str) -> str | None:
+    """Return the version in the name of a package's metadata folder. `importlib.metadata` is slow to import."""
+    for directory in sys.path:
+        for folder in Path(directory).glob(f"{module_name}-[0-9]*-info", case_sensitive=False):
+            _name, version, *_ = folder.stem.split("-")
+            return version
+    return None
 
 
 def _is_older(version: str, minimum: str) -> bool:

@@ -36,6 +36,7 @@ DEBUG: Final = 10
 INFO: Final = 20
 WARNING: Final = 30
 ERROR: Final = 40
+CRITICAL: Final = 50
 
 MIN_INTERVAL_SECONDS: Final = 60.0
 """The first interval between lines, and the time without an occurrence after which a repeated message has ended."""

@@ -40,6 +40,7 @@ from kafkalite.system.signals import WAIT_SECONDS
 PLAIN: Final = r"%v\n"
 
 Batch = kafkalite.RecordBatch[bytes, bytes | None]
+_encode_json: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 @click.command(
@@ -132,7 +133,7 @@ def consume(
     if latest and (follow or until is not None or partitions or start.kind != "earliest"):
         raise click.UsageError("--latest applies to whole topics: omit --follow, --offset, --until and --partition")
 
-    show: Printer = as_json_line
+    show: Printer | None = None
     if not as_json:
         null_text = b"NULL" if nulls else b""
         try:
@@ -150,7 +151,7 @@ def consume(
             batches = _read_reversed(scans) if reverse else _read_all(scans, follow=follow)
 
         decoder = None if is_raw else Decoder(opened, topics, template)
-        render = partial(_render, show, decoder, as_json=as_json)
+        render = partial(_render, show, decoder)
         _print(batches, render, count, flush_each=follow or output.is_terminal())
 
 
@@ -173,7 +174,7 @@ def _delivering(
     return nullcontext()
 
 
-def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[str, bytes] | None = None) -> bytes:
+def as_json_line(record: kafkalite.Record[Any, Any], decoded: Mapping[str, bytes] | None = None) -> bytes:
     """Format a record as one line of JSON, which `produce --json` can read. `decoded` has its key or value in JSON."""
     members: dict[str, object] = {
         "topic": record.topic,
@@ -184,7 +185,7 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[st
     }
     if record.headers:
         members["headers"] = [{"key": name, **output.json_member("value", value)} for name, value in record.headers]
-    line = json.dumps(members, ensure_ascii=False).encode()
+    line = _encode_json(members).encode()
     if decoded:
         # The decoded JSON is inserted as text, so that numbers keep all of their digits.
         extra_members = b"".join(b', "%s_decoded": %s' % (part.encode(), decoded[part]) for part in decoded)
@@ -192,16 +193,13 @@ def as_json_line(record: kafkalite.Record[Any, Any], _: int, decoded: Mapping[st
     return output.printable_json(line.decode(errors="replace")).encode() + b"\n"
 
 
-def _render(
-    show: Printer, decoder: Decoder | None, records: Sequence[RawRecord], first: int, *, as_json: bool
-) -> bytes:
-    """Format a batch, given the number of records before it."""
-    numbered = enumerate(records, first)
+def _render(show: Printer | None, decoder: Decoder | None, records: Sequence[RawRecord], first: int) -> bytes:
+    """Format a batch, given the number of records before it. Without `show`, each record is a line of JSON."""
     if decoder is None or not decoder.start_batch(records):
-        return b"".join([show(record, number) for number, record in numbered])
-    if as_json:
-        return b"".join([as_json_line(record, number, decoder.decode(record)) for number, record in numbered])
-    return b"".join([show(record._replace(**decoder.decode(record)), number) for number, record in numbered])
+        return b"".join(map(as_json_line, records)) if show is None else show(list(records), first)
+    if show is None:
+        return b"".join([as_json_line(record, decoder.decode(record)) for record in records])
+    return show([record._replace(**decoder.decode(record)) for record in records], first)
 
 
 class ReadRange(NamedTuple):

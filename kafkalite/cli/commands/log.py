@@ -10,7 +10,7 @@ from typing import Any, Final
 import rich_click as click
 
 from kafkalite.cli import output
-from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
+from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail
 from kafkalite.cli.journal_walk import JournalDamage, LogNames, OpenJournal, format_position, open_journal
 from kafkalite.cli.options import json_option, store_argument
 from kafkalite.errors import CorruptRecordError
@@ -75,7 +75,7 @@ def dump(
 
         for item in opened.walk(segments):
             if isinstance(item, JournalDamage):
-                show_error(CommandFailedError(str(item)))
+                output.print_error(CommandFailedError(str(item)))
                 damaged += 1
                 continue
             logs.learn(item)
@@ -222,7 +222,7 @@ def _report(opened: OpenJournal, counts: dict[str, int], damages: Sequence[str],
         return
 
     for text in damages:
-        show_error(CommandFailedError(text))
+        output.print_error(CommandFailedError(text))
     summary = f"{output.plural(counts['segments'], 'segment')}, {output.plural(counts['frames'], 'frame')}, "
     summary += f"{output.plural(counts['records'], 'record')}, {output.size(counts['bytes'])}"
     verdict = "ok" if not damages else output.plural(len(damages), "damage")

@@ -17,7 +17,7 @@ import rich_click as click
 
 import kafkalite
 from kafkalite.cli import input_lines, output
-from kafkalite.cli.app import CommandFailedError, examples, fail, show_error
+from kafkalite.cli.app import CommandFailedError, examples, fail
 from kafkalite.cli.command import StoreCommand
 from kafkalite.cli.input_files import STANDARD_INPUT, InputError, InputFile, format_suffix, open_input
 from kafkalite.cli.options import (
@@ -325,7 +325,7 @@ class _Sender:
         """Count a failed line, and show the first ones with the input's `name` and the line `number`."""
         self.failed += 1
         if self.failed <= MAX_SHOWN_FAILURES:
-            show_error(CommandFailedError(f"{name}, line {number}: {problem}"))
+            output.print_error(CommandFailedError(f"{name}, line {number}: {problem}"))
 
     def _too_long(self) -> str:
         return (

@@ -12,7 +12,7 @@ import rich_click as click
 
 import kafkalite
 from kafkalite.cli import counts, disk_report, output
-from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail, show_error
+from kafkalite.cli.app import CommandFailedError, LazyGroup, examples, fail
 from kafkalite.cli.decoding import readable, stored_key
 from kafkalite.cli.options import (
     complete_topic,
@@ -447,7 +447,7 @@ def successes[T](names: Iterable[str], action: Callable[[str], T]) -> Iterator[t
         try:
             yield name, action(name)
         except (kafkalite.KafkaliteError, CommandFailedError) as error:
-            show_error(error)
+            output.print_error(error)
             failed += 1
     if failed:
         fail()

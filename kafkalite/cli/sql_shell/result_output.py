@@ -20,7 +20,7 @@ from rich.cells import cell_len
 
 from kafkalite import QueryResult
 from kafkalite.api.query_result import Row, change_of
-from kafkalite.cli import output
+from kafkalite.cli import output, styled
 from kafkalite.formats.row_text import as_text, csv_line, for_json, unique_names
 from kafkalite.runtime.log import printable
 
@@ -109,7 +109,7 @@ class _Table:
         self._is_streaming = is_streaming
         self._max_characters = max_characters
         self._is_terminal = sys.stdout.isatty()
-        self._has_styles = self._is_terminal and output.console().color_system is not None
+        self._has_styles = self._is_terminal and styled.console().color_system is not None
         self._null = "NULL" if self._is_terminal else "-"
         self._widths: list[int] = []
         self._is_right: list[bool] = []

@@ -16,7 +16,10 @@ SQL = {"kafkalite.sql", "duckdb", "pyarrow"}
 POOL = {"kafkalite.workers", "kafkalite.tasks.pool", "kafkalite.tasks.runner"}
 ENGINE = {"kafkalite.storage", "kafkalite.api.store"}
 COMMANDS = {"kafkalite.cli.commands"}
-OPTIONAL = ASYNCIO | SERVER | REPAIR | SQL | POOL
+MIGRATION = {"kafkalite.storage.migration"}
+OPTIONAL = ASYNCIO | SERVER | REPAIR | SQL | POOL | MIGRATION
+STYLING = {"rich.console", "importlib.metadata"}
+"""What a command in a pipe does not need."""
 
 COMMAND_LINE = "from kafkalite.__main__ import main; main()"
 REPORT_AT_EXIT = """
@@ -85,11 +88,11 @@ def reported_modules() -> set[str]:
         ("--help", OPTIONAL | ENGINE | COMMANDS),
         ("--version", OPTIONAL | ENGINE | COMMANDS),
         ("completion bash", OPTIONAL | ENGINE),
-        ("info shop.klite", OPTIONAL),
-        ("produce shop.klite orders", OPTIONAL),
-        ("consume shop.klite orders", OPTIONAL),
-        ("topic list shop.klite", OPTIONAL),
-        ("group list shop.klite", OPTIONAL),
+        ("info shop.klite", OPTIONAL | STYLING),
+        ("produce shop.klite orders", OPTIONAL | STYLING),
+        ("consume shop.klite orders", OPTIONAL | STYLING),
+        ("topic list shop.klite", OPTIONAL | STYLING),
+        ("group list shop.klite", OPTIONAL | STYLING),
         ("tasks list shop.klite", OPTIONAL),
         ("user list shop.klite", OPTIONAL),
         ("acl list shop.klite", OPTIONAL),

@@ -58,8 +58,8 @@ def test_messages_previews_and_records_on_a_terminal_are_escaped(capsys: pytest.
     with kafkalite.connect(":memory:") as store:
         store.topic("t").append(data := HOSTILE.encode(), key=data, headers=[(HOSTILE, data)])
         (record,) = store.topic("t").read()
-    assert_harmless(printer("%k %v %h %v{json}", escapes=True)(record, 0).decode())
-    assert printer("%v")(record, 0) == data
+    assert_harmless(printer("%k %v %h %v{json}", escapes=True)([record], 0).decode())
+    assert printer("%v")([record], 0) == data
 
 
 def test_nothing_bypasses_the_functions_that_escape() -> None:
@@ -68,7 +68,7 @@ def test_nothing_bypasses_the_functions_that_escape() -> None:
             module_path.name for module_path in ROOT.rglob("*.py") if re.search(pattern, module_path.read_text("utf-8"))
         }
 
-    assert users(r"click\.s?echo|\.print\(|add_row\(") == {"output.py", "app.py", "completion.py"}
+    assert users(r"click\.s?echo|\.print\(|add_row\(") == {"output.py", "styled.py", "completion.py"}
     # `forwarded_logs` logs nothing itself. It only looks up the levels and handlers of the application's loggers.
     assert users(r'getLogger\((?!"uvicorn)') == {"log.py", "forwarded_logs.py"}
 

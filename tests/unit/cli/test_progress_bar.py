@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kafkalite.cli import cli, output
+from kafkalite.cli import cli, styled
 from kafkalite.storage.journal.place import resolve
 
 
@@ -21,7 +21,7 @@ def test_a_rebuild_has_a_progress_bar(orders: Path, monkeypatch: pytest.MonkeyPa
     resolve(orders).index.unlink()
     screen = Terminal() if is_terminal else io.StringIO()
     monkeypatch.setattr(sys, "stderr", screen)
-    monkeypatch.setattr(output, "SILENT_SECONDS", 0)
+    monkeypatch.setattr(styled, "SILENT_SECONDS", 0)
     monkeypatch.setenv("TERM", "xterm")
     for name in ("FORCE_COLOR", "TTY_COMPATIBLE", "TTY_INTERACTIVE"):
         monkeypatch.delenv(name, raising=False)

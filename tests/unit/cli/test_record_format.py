@@ -34,18 +34,18 @@ RECORD = Record("shop", 3, 300, 1_357_016_400_123, b"k\xff", b'say "hi"', (("a",
     ],
 )
 def test_fields_and_modifiers(template: str, expected: bytes) -> None:
-    assert printer(template)(RECORD, 7) == expected
+    assert printer(template)([RECORD], 7) == expected
 
 
 def test_whole_number_is_as_the_serde_wrote_it() -> None:
     value = resolve(int).serialize(-290)
-    assert printer("%v{int}")(RECORD._replace(value=value), 0) == b"-290"
+    assert printer("%v{int}")([RECORD._replace(value=value)], 0) == b"-290"
 
 
 def test_null_is_printed_as_empty_or_as_a_placeholder() -> None:
     tombstone = RECORD._replace(value=None, key=None)
-    assert printer("<%k|%v|%V>")(tombstone, 0) == b"<||0>"
-    assert printer("<%k|%v|%h>", b"NULL")(tombstone, 0) == b"<NULL|NULL|a=1,b=NULL>"
+    assert printer("<%k|%v|%V>")([tombstone], 0) == b"<||0>"
+    assert printer("<%k|%v|%h>", b"NULL")([tombstone], 0) == b"<NULL|NULL|a=1,b=NULL>"
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ RAW = st.none() | st.binary(max_size=20) | st.text(max_size=10).map(lambda text:
 def test_json_line_is_read_back_as_it_was(
     key: bytes | None, value: bytes | None, headers: list[tuple[str, bytes | None]], stamp: int
 ) -> None:
-    line = as_json_line(Record("t", 1, 2, stamp, key, value, tuple(headers)), 0)
+    line = as_json_line(Record("t", 1, 2, stamp, key, value, tuple(headers)))
     assert line.count(b"\n") == 1
     assert read_json(line) == Line(value, key, timestamp_ms=stamp, headers=tuple(headers))
 

@@ -83,7 +83,7 @@ def test_an_operation_that_the_resource_does_not_know_is_refused(run: Run, order
 def test_a_store_without_acls_says_whether_users_may_do_everything(
     run: Run, orders: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(output, "is_terminal", lambda: True)
+    monkeypatch.setattr(output, "is_terminal", lambda *, stderr=False: not stderr)
     assert re.fullmatch(r".*no ACLs: .*do everything\n", run("acl", "list", orders).stderr)
     run("acl", "add", orders, "bob", "-t", "orders")
     run("acl", "delete", orders, "bob")
