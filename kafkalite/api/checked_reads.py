@@ -85,11 +85,11 @@ def resolve_scan(
     if until is None:
         return source, [FollowerExtent(topic)]
 
-    ends = {}
-    for number, _, end in source.ranges:
-        is_explicit = number in until if isinstance(until, Mapping) else until == "earliest" or isinstance(until, int)
-        if not is_explicit and end is not None:
-            ends[number] = end
+    # An end that the caller has given is no part of the extent.
+    if until == "earliest" or isinstance(until, int):
+        return source, []
+    explicit_ends = until if isinstance(until, Mapping) else {}
+    ends = {number: end for number, _, end in source.ranges if end is not None and number not in explicit_ends}
     if not ends:
         return source, []
 

@@ -98,7 +98,8 @@ def _resolve_position(
 
     if isinstance(position, Mapping):
         for partition in position:
-            topic.log_id(partition)  # raises UnknownPartitionError
+            if type(partition) is not int or partition not in bounds:
+                topic.log_id(partition)  # raises UnknownPartitionError
         return {
             partition: _checked_offset(offset, name) for partition, offset in position.items() if partition in bounds
         }

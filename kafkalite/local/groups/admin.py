@@ -572,12 +572,16 @@ def _assigned_at_ms(snapshot: Snapshot, group_id: str) -> int:
 
 def _with_commit(engine: Engine, topic: TopicState, partition: GroupPartition, commit: OffsetCommit) -> GroupPartition:
     """Add what follows from a committed offset to the description of a partition."""
-    lag = log_reader.lag(engine, topic, partition.partition, commit.offset, partition.end)
     oldest_ms = None
-    if lag:
+    if commit.offset < partition.end:
         # Retention may have deleted the record at the committed offset.
         offset = max(commit.offset, partition.start)
         oldest_ms = log_reader.next_timestamp(engine, topic, partition.partition, offset)
+
+    # Only if no record can be read does it take another lookup to know whether the group lags.
+    lag = partition.end - commit.offset
+    if oldest_ms is None:
+        lag = log_reader.lag(engine, topic, partition.partition, commit.offset, partition.end)
 
     failed_attempts, error = retry_note.decode(commit.metadata)
     return partition._replace(
