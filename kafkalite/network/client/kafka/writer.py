@@ -291,9 +291,8 @@ class _Client:
         """Send the queued records, and run the callbacks of the delivery reports that arrive within `POLL_SECONDS`."""
         try:
             self.producer.flush(POLL_SECONDS)
-        except (
-            KafkaException
-        ) as error:  # a fatal error is raised once, by any call; the records still get their reports
+        except KafkaException as error:
+            # A fatal error is raised once, by any call. The records still get their reports.
             self._fatal_error = error.args[0]
             self.is_broken = True
 
