@@ -471,9 +471,9 @@ class StoreGoneError(OperationalError):
 
 
 class StoreVersionError(OperationalError):
-    """The store has a newer format than this version supports, or is open in a process with another index schema."""
+    """The store has a newer format, an earlier one that is not migrated yet, or is open in another release."""
 
-    fix = "Upgrade kafkalite, or stop the processes of the other release; nothing was changed."
+    fix = "Upgrade kafkalite, open the store once for writing, or stop the other release; nothing was changed."
 
 
 class StorePermissionError(OperationalError, PermissionError):

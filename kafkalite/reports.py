@@ -156,7 +156,7 @@ class RepairReport:
 
     Attributes:
         path: The path of the store.
-        outcome: "healthy" if nothing was wrong or changed; "index" if the index was rebuilt from an undamaged journal;
+        outcome: "healthy" if nothing was wrong; "index" if the index was rebuilt from an undamaged journal;
             "journal" if the store was rebuilt without the damaged records.
         dry_run: Whether the repair only reported what it would do.
         problems: One description per problem found.
@@ -171,6 +171,7 @@ class RepairReport:
         recovered: The topics created for logs whose original topic is unknown.
         is_exact: False if the damage left no trace of what it destroyed, so that the last records of any log may be
             lost in addition to `lost`.
+        is_migrated: Whether the store was from an earlier release, and was migrated first.
     """
 
     path: Path
@@ -187,6 +188,7 @@ class RepairReport:
     torn: list[TornCommit] = field(default_factory=list)
     recovered: list[str] = field(default_factory=list)
     is_exact: bool = True
+    is_migrated: bool = False
 
     @property
     def ok(self) -> bool:
@@ -225,7 +227,8 @@ class RepairReport:
             f"{plural(self.records, 'record')}, {self.bytes} bytes"
         )
         if self.ok:
-            return f"{self.path} is healthy: {totals}; nothing was changed"
+            change = "it was migrated to the current format" if self.is_migrated else "nothing was changed"
+            return f"{self.path} is healthy: {totals}; {change}"
 
         if self.outcome == "index":
             action = "would be rebuilt" if self.dry_run else "was rebuilt"

@@ -7,7 +7,7 @@ from typing import Final, Unpack
 from kafkalite.api.handle import Handle
 from kafkalite.api.store import Store, given_store_settings
 from kafkalite.config import ConfigMapping, StoreSettings, resolved
-from kafkalite.errors import NotAStoreError, StoreNotFoundError, StorePermissionError
+from kafkalite.errors import NotAStoreError, StoreNotFoundError, StorePermissionError, StoreVersionError
 from kafkalite.local.backend import open_local
 from kafkalite.model import Durability
 from kafkalite.runtime.extras import Extra
@@ -54,7 +54,8 @@ def connect(
         NotAStoreError: The path contains something other than a store.
         StoreSettingsError: A setting differs from the existing store's.
         StorePermissionError: The store's files are not accessible.
-        StoreVersionError: The store was written in a newer format, or a process of another release has it open.
+        StoreVersionError: The store has a newer format, or an earlier one that `read_only` keeps from being migrated,
+            or a process of another release has it open.
         StoreLocationError: The parent directory is missing, or the location is unsafe, such as a network file system.
         CorruptRecordError: The journal is damaged.
         ConfigError: A setting is unknown or invalid.
@@ -83,7 +84,7 @@ def connect(
     except StorePermissionError as error:
         # The user may still be allowed to read the store. The handle then keeps the error's text, to explain why it
         # refuses writes. If reading fails too, the first error is raised.
-        with suppress(StorePermissionError, NotAStoreError, StoreNotFoundError):
+        with suppress(StorePermissionError, NotAStoreError, StoreNotFoundError, StoreVersionError):
             backend = open_local(path, store_settings, read_only=True)
             return Store(Handle(backend, read_only=read_only or str(error)))
         raise

@@ -409,8 +409,8 @@ class Shipper:
                 pieces, reached, _ = shipping.read_pieces(journal, spans, OBJECT_BYTES)
             except CorruptRecordError as error:
                 self._restart(
-                    f"{self._engine.place.path} does not continue it ({error}): the store was restored, repaired or "
-                    "vacuumed, is damaged, or the cleaner has freed segments that were not uploaded"
+                    f"{self._engine.place.path} does not continue it ({error}): the store was restored, migrated, "
+                    "repaired or vacuumed, is damaged, or the cleaner has freed segments that were not uploaded"
                 )
                 break
             self._append(self._head.end, reached, pieces)

@@ -12,7 +12,7 @@ def locate_migrated(target: str | os.PathLike[str], *, as_replica: bool = False)
     Only the host that may lead passes `as_replica`. Otherwise a replica is left as it is, and opening it raises.
     """
     place = replacement.locate(target)
-    while _is_due(place, as_replica=as_replica):
+    while is_due(place, as_replica=as_replica):
         from kafkalite.storage.migration.migrate import try_migrate  # noqa: PLC0415  (most processes never need it)
 
         try_migrate(place)
@@ -20,7 +20,8 @@ def locate_migrated(target: str | os.PathLike[str], *, as_replica: bool = False)
     return place
 
 
-def _is_due(place: Place, *, as_replica: bool) -> bool:
+def is_due(place: Place, *, as_replica: bool = False) -> bool:
+    """Return whether `locate_migrated` would migrate a store."""
     block = superblock.read_old(place.file)
     if block is None:
         return own_files.has_old_index(place)

@@ -12,7 +12,7 @@ from kafkalite.cli.progress_bar import progress_callback
 from kafkalite.reports import RepairReport
 
 OUTCOMES = {
-    "healthy": "no damage: nothing was changed",
+    "healthy": "no damage: {change}",
     "index": "the journal is undamaged; the index {was} rebuilt",
     "journal": "{was} rebuilt around the damage",
 }
@@ -34,7 +34,7 @@ def repair(store: str, *, dry_run: bool, as_json: bool) -> None:
 
     A wrong index is rebuilt. A damaged journal is copied, without the damaged parts, into a new store that replaces it.
     The original is kept next to it, as STORE.damaged-1. The output lists what is lost: topic, partition, offsets,
-    bytes. An undamaged store is not changed.
+    bytes. An undamaged store is not changed, except that one from an earlier release is migrated.
     """
     with progress_callback(f"reading {store}", "bytes") as on_progress:
         report = kafkalite.repair(store, dry_run=dry_run, progress=on_progress)
@@ -51,6 +51,7 @@ def _fields(report: RepairReport) -> dict[str, object]:
         "store": str(report.path),
         "outcome": report.outcome,
         "dry_run": report.dry_run,
+        "is_migrated": report.is_migrated,
         "kept": None if report.kept is None else str(report.kept),
         "segments": report.segments,
         "batches": report.batches,
@@ -74,9 +75,10 @@ def _fields(report: RepairReport) -> dict[str, object]:
 
 
 def _print(report: RepairReport) -> None:
+    change = "migrated to the current format" if report.is_migrated else "nothing was changed"
     shown: dict[str, object] = {
         "store": report.path,
-        "result": OUTCOMES[report.outcome].format(was="would be" if report.dry_run else "was"),
+        "result": OUTCOMES[report.outcome].format(was="would be" if report.dry_run else "was", change=change),
         "segments": report.segments,
         "batches": report.batches,
         "records": report.records,

@@ -124,7 +124,10 @@ def decode(half: bytes, name: str = "the store", *, accepts_old: bool = False) -
 
     superblock = Superblock(SuperblockState(state), *other_fields)
     if version < FORMAT_VERSION and not accepts_old:
-        fix = f"connect to it once for writing, or run `kafkalite repair {name}`"
+        fix = (
+            f"connect to it once for writing, or run `kafkalite repair {name}`. Earlier releases cannot open it "
+            "afterward, so keep a copy, or migrate the copy instead"
+        )
         if superblock.copy:
             fix = "stop all hosts of this replicated store, upgrade them, and start them with `kafkalite cluster run`"
         raise OldFormatError(f"{name} has format {version}, and must be migrated to format {FORMAT_VERSION}: {fix}")

@@ -82,6 +82,12 @@ def release(place: Place, store_id: bytes) -> None:
         write(path, state._replace(needed=0), place.access())
 
 
+def hand_on(place: Place, directory: Path, store_id: bytes) -> None:
+    """Give the states of a directory store to the one that will replace it, whose journal no backup has yet."""
+    for path, state in _states(place, store_id):
+        write(directory / path.name, state._replace(needed=0), place.access())
+
+
 def retained(place: Place, store_id: bytes, dead: Mapping[int, int], *, has_room: bool = True) -> set[int]:
     """Return the numbers of the segments that the cleaner keeps for uploaders.
 

@@ -30,7 +30,7 @@ from kafkalite.errors import (
 from kafkalite.runtime.log import rarely
 from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.engine import open_engine
-from kafkalite.storage.journal import frame, own_files, replacement, superblock
+from kafkalite.storage.journal import frame, own_files, replacement, superblock, upload_state
 from kafkalite.storage.journal.frame import Frame
 from kafkalite.storage.journal.place import DESTINATION_GLOB, Place, place_at
 from kafkalite.storage.journal.segment import JournalEnd
@@ -65,12 +65,19 @@ def try_migrate(place: Place) -> None:
                 f"{place.path} is from an earlier release, and cannot be migrated while it is open in "
                 f"{describe_holders(place)}: stop all processes of that release, then try again. Nothing was changed"
             ) from None
-    except StoreBusyError as error:
-        rarely.warning("waiting to migrate %s, which another process may be doing: %s", place.path, str(error))
+    except StoreBusyError:
+        rarely.warning("waiting for another process or thread that migrates or repairs %s", place.path)
+    except StorePermissionError as error:
+        raise StorePermissionError(
+            f"{place.path} is from an earlier release, and must be migrated before it can be read. That needs the "
+            f"permission to write to it and to {place.path.parent}: migrate it as its owner or as root, or copy it to "
+            "a directory of your own"
+        ) from error
     else:
         # Opening the store builds its index, and marking it as open lets the superblock name that index.
         with contextlib.closing(open_engine(place.path)) as engine:
             engine.prepare_to_write()
+            _move_upload_states(place, engine.journal.store_id)
 
 
 def replace(place: Place, block: Superblock, release: Callable[[], None]) -> None:
@@ -105,10 +112,10 @@ def _explained(place: Place) -> Iterator[None]:
             yield
     except CorruptRecordError as error:
         raise CorruptRecordError(
-            f"{place.path} has format 1, and cannot be migrated because it is damaged: repair it with the release that "
-            f"wrote it. The damage: {error}"
+            f"{place.path} has format 1, and cannot be migrated because it is damaged ({error}). Only the earlier "
+            "release can repair that format: repair it with the release that wrote it"
         ) from error
-    except (ConfigError, StoreFullError, StoreLocationError, StorePermissionError) as error:
+    except (ConfigError, StoreFullError, StoreLocationError) as error:
         raise type(error)(
             f"{place.path} has format 1, and must be migrated, which writes a copy of it next to it: {error}"
         ) from error
@@ -171,10 +178,17 @@ def _remove_old_index(place: Place) -> None:
     if (run_directory / member_file.DIRECTORY).is_dir():
         disk.remove_tree(run_directory)
 
-    upload_pattern = f"{glob.escape(place.path.name)}-index-upload-{DESTINATION_GLOB}"
-    for file in place.directory.glob(upload_pattern):
-        disk.unlink(file)
     for suffix in ("-index-new-lock", "-index-new", "-index-checkpoint", "-index-lock", "-index"):
         file = Path(f"{place.path}{suffix}")
         if file.is_file() and own_files.is_index_file(file):
+            disk.unlink(file)
+
+
+def _move_upload_states(place: Place, store_id: bytes) -> None:
+    """Move the files of a single file's continuous backups, which lay beside it, into its index directory."""
+    old_prefix = f"{place.path.name}-index-upload-"
+    for file in place.directory.glob(glob.escape(old_prefix) + DESTINATION_GLOB):
+        if state := upload_state.read(file, store_id):
+            new_file = place.upload_state(file.name.removeprefix(old_prefix))
+            upload_state.write(new_file, state._replace(needed=0), place.access())
             disk.unlink(file)

@@ -32,7 +32,7 @@ from kafkalite.storage.engine import open_engine
 from kafkalite.storage.journal import replacement
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.superblock import SuperblockState
-from kafkalite.storage.old_format import locate_migrated
+from kafkalite.storage.old_format import is_due, locate_migrated
 from kafkalite.storage.repair.check import check, check_journal, half_problems, index_problems
 from kafkalite.storage.repair.damaged_files import damaged_halves, read_superblock
 from kafkalite.storage.repair.salvage import Salvage, salvage_whole
@@ -63,12 +63,16 @@ def repair(path: str | os.PathLike[str], *, dry_run: bool = False, progress: Pro
         StorePermissionError: This user may not write to the store.
         StoreFullError: There is not enough space for the repaired copy.
     """
-    place = replacement.locate(path) if dry_run else locate_migrated(path)
+    place = replacement.locate(path)
+    is_migrated = not dry_run and is_due(place)
+    if is_migrated:
+        place = locate_migrated(path)
     check_is_store(place)
 
     with exclusive_access(place) as release:
         report = _examine(place, progress)
         report.dry_run = dry_run
+        report.is_migrated = is_migrated
         if dry_run:
             return _dry_run(place, report, progress)
 

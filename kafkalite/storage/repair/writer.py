@@ -15,7 +15,7 @@ from kafkalite.model import Progress
 from kafkalite.runtime.noop import always
 from kafkalite.storage import space
 from kafkalite.storage.index import index
-from kafkalite.storage.journal import frame, replacement, segment, superblock
+from kafkalite.storage.journal import frame, replacement, segment, superblock, upload_state
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.storage.journal.place import Place, place_at
 from kafkalite.storage.journal.segment import Header
@@ -141,6 +141,7 @@ class Builder:
         disk.make_directory(new_place.directory)
         if new_place.is_directory:
             permissions.apply_access(new_place.path, disk.access_of(origin.place.path))
+            upload_state.hand_on(origin.place, new_place.path, origin.store_id)
         with disk.opened(new_place.file, write=True, create=origin.place.access()) as fd:
             disk.write(fd, [bytes(superblock.SIZE)], 0, superblock.SIZE)  # These zeros stay until `write_clean_end`.
 

@@ -194,6 +194,7 @@ def test_a_store_whose_repair_lost_uploaded_segments_keeps_the_url(tmp_path: Pat
         file.unlink()
     kafkalite.repair(path)
     site.store = open_store(path)
+    assert site.store.admin.stats().backup_lag_bytes > 0
     upload(site)
     site.assert_restores()
 

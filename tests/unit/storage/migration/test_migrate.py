@@ -2,22 +2,31 @@
 
 import errno
 import itertools
+import re
 import shutil
 
 import pytest
 
 import kafkalite
-from kafkalite.errors import CorruptRecordError, StoreFullError, StoreLocationError, StoreVersionError
+from kafkalite.errors import (
+    CorruptRecordError,
+    StoreFullError,
+    StoreLocationError,
+    StorePermissionError,
+    StoreVersionError,
+)
 from kafkalite.storage.index import index
-from kafkalite.storage.journal import frame, superblock
+from kafkalite.storage.journal import frame, superblock, upload_state
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.migration.migrate import journal_end
 from kafkalite.storage.migration.old_journal import OldJournal
 from kafkalite.storage.old_format import locate_migrated
+from kafkalite.storage.repair import writer
 from kafkalite.system import disk
 from kafkalite.system.locks import Locks
 from tests.kit import damage
 from tests.kit.faults import Injector, failing
+from tests.kit.golden_stores import NOW_MS
 from tests.unit.storage.migration.kit import (
     assert_is_whole,
     every_layout,
@@ -78,6 +87,36 @@ def test_a_repair_migrates_and_finds_no_damage(tmp_path, layout):
     report = kafkalite.repair(path)
 
     assert report.outcome == "healthy"
+    assert str(report).endswith("it was migrated to the current format")
+    assert str(kafkalite.repair(path)).endswith("nothing was changed")
+    assert_is_whole(path, layout)
+
+
+@every_layout
+def test_a_migration_without_permission_names_the_directory(tmp_path, layout, monkeypatch):
+    path = old_store(tmp_path, layout)
+
+    def deny(*_):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(writer.Builder, "__init__", deny)
+
+    with pytest.raises(StorePermissionError, match=f"permission to write to it and to {re.escape(str(path.parent))}"):
+        kafkalite.connect(path)
+
+
+@every_layout
+def test_a_continuous_backup_keeps_its_lag(tmp_path, layout):
+    path = old_store(tmp_path, layout)
+    place = resolve(path)
+    name = "index-upload-" + "0" * 16
+    old_file = path / name if place.is_directory else path.with_name(f"{path.name}-{name}")
+    state = upload_state.UploadState(superblock.read_old(place.file).store_id, 1, 1, 1, time_ms=NOW_MS - 5000)
+    upload_state.write(old_file, state, place.access())
+
+    with kafkalite.connect(path) as store:
+        assert store.admin.stats().backup_lag_seconds == 5
+
     assert_is_whole(path, layout)
 
 
