@@ -10,6 +10,7 @@ import pytest
 from kafkalite import Store, aio, connect
 from kafkalite.config import KIB, MIB
 from kafkalite.errors import RecordTooLargeError
+from tests.kit.cost import cost_of
 
 pytestmark = pytest.mark.store("file")
 
@@ -179,3 +180,13 @@ def test_a_refused_send_takes_no_room_in_a_transaction(tmp_path: Path) -> None:
             tx.send(topic, bytes(600 * KIB), partition=1)
 
         assert tx._batches.bytes == size
+
+
+def test_opening_a_batch_costs_the_same_beside_many_open_ones(store: Store) -> None:
+    def lines_per_batch(partition_count: int) -> float:
+        topic = store.topic(f"t{partition_count}", partitions=partition_count)
+        with store.producer(linger_ms=3_600_000, buffer_memory=MIB) as producer:
+            cost = cost_of(lambda: [producer.send(topic, b"x", partition=number) for number in range(partition_count)])
+        return cost.lines / partition_count
+
+    assert lines_per_batch(600) <= 1.1 * lines_per_batch(30)
