@@ -218,7 +218,8 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         so peek at `records[:]` instead. If there was no loop, all records are accepted. What you have accepted,
         released or rejected yourself stays so.
 
-        A record that was delivered before is returned alone.
+        A record that was delivered before is returned alone. Only those that were released with a delay may come
+        together with others, except in their last delivery.
 
         Args:
             timeout: Seconds to wait for the first record. `None` waits forever.

@@ -123,7 +123,7 @@ class Acquisitions:
 
     def __init__(self, backend: Backend, config: ShareConfig, *, is_worker: bool) -> None:
         """`is_worker` means that a pool's supervisor renews the locks."""
-        self.member = backend.share_member(config._replace(is_worker=is_worker))
+        self.member = backend.share_member(config._replace(is_worker=is_worker, isolates_retries=is_worker))
         self.sends = SendBarrier(f"share group {config.group_id!r}")
         self._last_send = 0
         """The number of the last send that the pending acknowledgements wait for."""
@@ -184,7 +184,8 @@ class Acquisitions:
 
     def reconfigure(self, config: ShareConfig) -> None:
         """Use another dead letter topic. The member must not have joined yet."""
-        self.member = self._backend.share_member(config._replace(is_worker=self._is_worker))
+        config = config._replace(is_worker=self._is_worker, isolates_retries=self._is_worker)
+        self.member = self._backend.share_member(config)
 
     def join(self) -> None:
         """Join the group."""

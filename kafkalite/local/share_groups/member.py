@@ -95,6 +95,7 @@ class LocalShareMember:
             has_dead_letter=config.dead_letter is not None,
             client=client,
             has_time_limit=config.acquire_timeout_ms is not None,
+            isolates_retries=config.isolates_retries,
         )
 
         self._partition_counts = [0] * len(config.sources)

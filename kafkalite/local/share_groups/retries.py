@@ -7,12 +7,15 @@ The records stay in their topic.
     key      RETRY, the key of the share partition's state, then the due time and the first offset (`SUFFIX`)
     value    the last offset (8 bytes) and the delivery count (2)
 
-When a retry is due, a member moves its records back into the delivery window, and deletes the row.
+When a retry is due, a member moves its records back into the delivery window, and deletes the row. It moves as
+many due records as it is about to acquire: the window does not record that they were released by a live member, so any
+that stay there are acquired alone.
 """
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -22,7 +25,7 @@ from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.formats.codec.internal_records import ShareSnapshot
 from kafkalite.local.read import log_reader
-from kafkalite.local.share_groups.state_machine import Postponed, Resume
+from kafkalite.local.share_groups.state_machine import Postponed, PostponedRange
 from kafkalite.storage import delayed
 from kafkalite.storage.delayed import RETRY
 from kafkalite.storage.engine import Engine
@@ -31,6 +34,8 @@ from kafkalite.storage.operations import InternalWrite
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.system import clock
 
+MAX_RESUMED: Final = 250
+"""The retries that one step resumes. Each may add two spans to the window, for as long as it is in flight."""
 _VALUE: Final = Struct(">QH")
 _NS_PER_MS: Final = 1_000_000
 
@@ -40,16 +45,18 @@ class Retry(NamedTuple):
 
     key: bytes
     due_ms: int
-    records: Resume
+    records: PostponedRange
 
 
 def record_of(state_key: bytes, postponed: Postponed) -> KeyedRecord:
     """Return the record that keeps postponed records of a share partition."""
     # The time is rounded up, so that a retry is never early.
     now_ms = (clock.wall_ns() + _NS_PER_MS - 1) // _NS_PER_MS
-    due_ms = now_ms + postponed.delay_ms
-    key = RETRY + state_key + SUFFIX.pack(due_ms, postponed.first)
-    return key, _VALUE.pack(postponed.last, postponed.delivery_count)
+    return _row(state_key, now_ms + postponed.delay_ms, postponed.first, postponed.last, postponed.delivery_count)
+
+
+def _row(state_key: bytes, due_ms: int, first: int, last: int, delivery_count: int) -> tuple[bytes, bytes]:
+    return RETRY + state_key + SUFFIX.pack(due_ms, first), _VALUE.pack(last, delivery_count)
 
 
 def waiting(snapshot: Snapshot, state_key: bytes) -> Iterator[Retry]:
@@ -57,7 +64,7 @@ def waiting(snapshot: Snapshot, state_key: bytes) -> Iterator[Retry]:
     for key, value in snapshot.states(DELAYED_LOG, RETRY + state_key):
         due_ms, first = SUFFIX.unpack(key[-SUFFIX.size :])
         last, delivery_count = _VALUE.unpack(value)
-        yield Retry(key, due_ms, Resume(first, last, delivery_count))
+        yield Retry(key, due_ms, PostponedRange(first, last, delivery_count))
 
 
 def earliest(snapshot: Snapshot, state_key: bytes) -> Retry | None:
@@ -67,16 +74,43 @@ def earliest(snapshot: Snapshot, state_key: bytes) -> Retry | None:
     return next(waiting(snapshot, state_key))
 
 
-def count(snapshot: Snapshot, state_key: bytes, start: int) -> tuple[int, Resume | None]:
+def take_due(
+    snapshot: Snapshot, state_key: bytes, max_records: int, end: int, max_delivery_count: int
+) -> tuple[list[PostponedRange], list[KeyedRecord]]:
+    """Return the earliest due records that may be acquired together, and the changes that remove them from their rows.
+
+    They end before a retry that is at or after the offset `end`, or has only its last delivery left.
+    """
+    ranges: list[PostponedRange] = []
+    changes: list[KeyedRecord] = []
+    remaining_count = max_records
+    now_ms = clock.now_ms()
+
+    for retry in islice(waiting(snapshot, state_key), MAX_RESUMED):
+        first, last, delivery_count = retry.records
+        is_last_delivery = delivery_count + 1 >= max_delivery_count
+        if not remaining_count or retry.due_ms > now_ms or first >= end or is_last_delivery:
+            break
+
+        last_taken = min(last, first + remaining_count - 1)
+        ranges.append(PostponedRange(first, last_taken, delivery_count))
+        remaining_count -= last_taken + 1 - first
+        changes.append((retry.key, None))
+        if last_taken < last:
+            changes.append(_row(state_key, retry.due_ms, last_taken + 1, last, delivery_count))
+    return ranges, changes
+
+
+def count(snapshot: Snapshot, state_key: bytes, start: int) -> tuple[int, PostponedRange | None]:
     """Return the number of waiting records from offset `start` on, and the range with the lowest offset, if any."""
     total = 0
-    lowest: Resume | None = None
+    lowest: PostponedRange | None = None
     for retry in waiting(snapshot, state_key):
         first = max(start, retry.records.first)
         if first <= retry.records.last:
             total += retry.records.last + 1 - first
             if lowest is None or first < lowest.first:
-                lowest = Resume(first, retry.records.last, retry.records.delivery_count)
+                lowest = PostponedRange(first, retry.records.last, retry.records.delivery_count)
     return total, lowest
 
 
@@ -167,6 +201,6 @@ def _replacement_rows(state_key: bytes, retry: Retry, offsets: Sequence[int]) ->
     # If the retry's first record still exists, the first new row has the same key, and replaces this tombstone.
     rows: dict[bytes, bytes | None] = {retry.key: None}
     for offset_range in ranges:
-        key = RETRY + state_key + SUFFIX.pack(retry.due_ms, offset_range.start)
-        rows[key] = _VALUE.pack(offset_range.stop - 1, retry.records.delivery_count)
+        key, value = _row(state_key, retry.due_ms, offset_range[0], offset_range[-1], retry.records.delivery_count)
+        rows[key] = value
     return list(rows.items())

@@ -77,9 +77,11 @@ from kafkalite.local.share_groups.state_machine import (
     OwnersGone,
     PartitionSnapshot,
     Postponed,
+    PostponedRange,
     RecordSpan,
     RecordState,
     Refused,
+    Resume,
     SharePartition,
     StoredSpan,
     Trigger,
@@ -260,6 +262,8 @@ class ShareState:
     client: Client = EMBEDDED
     has_time_limit: bool = True
     """If not, `acquire_timeout_ms` is only how long the owner's locks last without a renewal."""
+    isolates_retries: bool = True
+    """Whether a record that is due for a retry is acquired like any other that was delivered before."""
 
     def __post_init__(self) -> None:
         self.owner = NO_OWNER
@@ -660,7 +664,7 @@ class ShareState:
         if retry_records and snapshot.rewrite_count(key.log_id):
             step.retries[key] = [retry_key for retry_key, _ in retry_records]
 
-        # The step may have acquired records from other partitions. If they must be delivered alone, it adds no more.
+        # The step may have acquired records from other partitions. If they may have to be alone, it adds no more.
         remaining_count = step.max_records
         is_client = bool(self.client.host)
         for _, acquired in step.taken:
@@ -672,12 +676,16 @@ class ShareState:
         if remaining_count > 0 and key in step.candidates:
             end = _acquisition_end(snapshot.high_watermark(key.log_id), key, step.ends)
             has_records = bool(step.taken)
-            if not has_records:
-                retry_records += self._resume_retry(snapshot, step, key, partition, end)
+            has_only_resumed = False
+            if not has_records and self._is_turn_of_retry(snapshot, key, partition, end):
+                retry_records += self._resume_retries(snapshot, step, key, partition, end)
+                has_only_resumed = not self.isolates_retries
             if partition.start_offset < end:
                 end = min(end, partition.window_end(self._window_size(snapshot)))
                 bounds = partial(snapshot.batch_bounds, key.log_id)
-                acquire = Acquire(self.owner, remaining_count, end, has_records, is_client, step.fills_batch, bounds)
+                acquire = Acquire(
+                    self.owner, remaining_count, end, has_records, is_client, step.fills_batch, bounds, has_only_resumed
+                )
                 outputs += partition.step(acquire, now_ms)
 
         _add_results(step, key, outputs)
@@ -698,32 +706,46 @@ class ShareState:
                 _add_removed(step, key, span.first, span.last, log_start)
         _add_removed(step, key, trimmed.end_offset, MAX_OFFSET, log_start)
 
-    def _resume_retry(
-        self, snapshot: WritableSnapshot, step: ShareStep, key: SharePartitionKey, partition: SharePartition, end: int
-    ) -> list[internal_logs.KeyedRecord]:
-        """Move the first due retry back into the window, if there is one. Return the tombstone for its row."""
+    def _is_turn_of_retry(
+        self, snapshot: Snapshot, key: SharePartitionKey, partition: SharePartition, end: int
+    ) -> bool:
+        """Return whether to resume retries: one is due, and no record in the window waits for another delivery."""
         # Retries take turns with new records, so that neither starves the other.
         if key.state_key in self._has_retried:
             window_end = partition.window_end(self._window_size(snapshot))
             if partition.is_available(min(end, window_end), clock.awake_ms()):
                 self._has_retried.discard(key.state_key)
-                return []
+                return False
 
         retry = retries.earliest(snapshot, key.state_key)
-        if retry is None or retry.due_ms > clock.now_ms() or partition.has_redelivery(end):
-            return []
+        return retry is not None and retry.due_ms <= clock.now_ms() and not partition.has_redelivery(end)
+
+    def _resume_retries(
+        self, snapshot: WritableSnapshot, step: ShareStep, key: SharePartitionKey, partition: SharePartition, end: int
+    ) -> list[internal_logs.KeyedRecord]:
+        """Move due retries back into the window: the earliest, or all that the step can acquire together.
+
+        Returns the changes of their rows.
+        """
+        ranges: list[PostponedRange] = []
+        changes: list[internal_logs.KeyedRecord] = []
+        if not self.isolates_retries:
+            ranges, changes = retries.take_due(snapshot, key.state_key, step.max_records, end, self.max_delivery_count)
+        if not ranges:
+            retry = next(retries.waiting(snapshot, key.state_key))
+            ranges = [retry.records]
+            changes = [(retry.key, None)]
 
         self._has_retried.add(key.state_key)
-        # `retry.records` is a `Resume` event, which makes the records available with their earlier delivery count.
-        partition.step(retry.records, _BEFORE_ALL_EXPIRIES_MS)
+        partition.step(Resume(ranges), _BEFORE_ALL_EXPIRIES_MS)
         # The records may have been removed from the log while they waited.
         log_start = snapshot.log_start_offset(key.log_id)
         partition.step(LogStart(log_start), _BEFORE_ALL_EXPIRIES_MS)
-        if retry.records.first < log_start:
-            _add_removed(step, key, retry.records.first, retry.records.last, log_start)
-        # A commit that removes state, here the retry's row, may use more of a full store's reserve.
+        for first, last, _ in ranges:
+            _add_removed(step, key, first, last, log_start)
+        # A commit that removes state, here the retries' rows, may use more of a full store's reserve.
         snapshot.priority = Priority.DRAINING
-        return [(retry.key, None)]
+        return changes
 
     def _finish_archiving(
         self,

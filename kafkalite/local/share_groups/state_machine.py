@@ -29,7 +29,8 @@ The cost of an event depends on the number of spans, not of records, and the win
 unfinished ones. Finished records count against no limit: adjacent ones are one span, ARCHIVED only if all are.
 
 A record that was delivered before is acquired alone, so that it affects no other record if it kills its process again.
-Kafka clients get such records together at first, as in Kafka: then fewer at a time, and alone in their last delivery.
+Resumed records have killed none, so the `Acquire` that follows may take them with others, except for a last delivery.
+Kafka clients get redelivered records together at first, as in Kafka: then fewer at a time, and finally alone.
 There is no order: a released record is delivered again as soon as possible, before or after later ones.
 """
 
@@ -142,6 +143,14 @@ class AcquisitionLock(NamedTuple):
     since_ms: int = 0
 
 
+class PostponedRange(NamedTuple):
+    """Records `first` to `last` (inclusive), which have left the window after `delivery_count` deliveries."""
+
+    first: int
+    last: int
+    delivery_count: int
+
+
 # Events. Those on the hot path are not frozen, which would triple the time to create them.
 
 
@@ -160,6 +169,8 @@ class Acquire:
     """Whether the member also gets the rest of the record batch in which it reaches `max_records`."""
     batch_bounds: Callable[[int], tuple[int, int]] = lambda offset: (offset, offset)
     """Returns the first and last offset of the record batch at an offset."""
+    has_only_resumed: bool = False
+    """Whether all records that wait for another delivery were just resumed, and need not be acquired alone."""
 
 
 @dataclass(slots=True)
@@ -195,9 +206,7 @@ class Archive:
 class Resume:
     """The delay of these `Postponed` records is over."""
 
-    first: int
-    last: int
-    delivery_count: int
+    ranges: Sequence[PostponedRange]
 
 
 @dataclass(frozen=True, slots=True)
@@ -508,7 +517,11 @@ class SharePartition:
         isolated_deliveries = next_delivery - self.max_shared_deliveries(is_client=event.is_client)
         if span.state is not RecordState.AVAILABLE or isolated_deliveries <= 0:
             return 0
-        if next_delivery >= self.max_delivery_count or not event.is_client:
+        if next_delivery >= self.max_delivery_count:
+            return 1
+        if event.has_only_resumed:
+            return 0
+        if not event.is_client:
             return 1
 
         first, _ = event.batch_bounds(span.first)
@@ -627,15 +640,16 @@ class SharePartition:
 
     def _resume(self, event: Resume) -> list[Output]:
         """Make postponed records available again. While they waited, they counted as acknowledged."""
-        if event.first < self.start_offset:
-            # The window has moved past them. Extend it backward, with the records in between as finished.
-            self.spans.insert(0, RecordSpan(event.first, self.start_offset - 1, RecordState.ACKNOWLEDGED))
-            self.start_offset = event.first
+        for first, last, delivery_count in event.ranges:
+            if first < self.start_offset:
+                # The window has moved past them. Extend it backward, with the records in between as finished.
+                self.spans.insert(0, RecordSpan(first, self.start_offset - 1, RecordState.ACKNOWLEDGED))
+                self.start_offset = first
 
-        for index, span in self._overlapping(event.first, event.last):
-            if span.state is RecordState.ACKNOWLEDGED:
-                available_span = _transition(span, Trigger.RESUME)
-                self._put(index, available_span._replace(delivery_count=event.delivery_count))
+            for index, span in self._overlapping(first, last):
+                if span.state is RecordState.ACKNOWLEDGED:
+                    state = TRANSITIONS[span.state, Trigger.RESUME]
+                    self._put(index, RecordSpan(span.first, span.last, state, delivery_count))
         return []
 
     def _advance_start(self, event: LogStart) -> list[Output]:
@@ -676,9 +690,9 @@ class SharePartition:
         span = self.spans[index]
         pieces = [part]
         if span.first < part.first:
-            pieces.insert(0, span._replace(last=part.first - 1))
+            pieces.insert(0, RecordSpan(span.first, part.first - 1, *span[2:]))
         if part.last < span.last:
-            pieces.append(span._replace(first=part.last + 1))
+            pieces.append(RecordSpan(part.last + 1, span.last, *span[2:]))
         self.spans[index : index + 1] = pieces
 
     def _normalize(self) -> None:

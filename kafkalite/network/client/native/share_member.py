@@ -75,6 +75,7 @@ class ServerShareMember:
             dead_letter=dead_letter,
             has_priority=config.has_priority,
             has_no_time_limit=not self.has_time_limit,
+            isolates_retries=config.isolates_retries,
         )
 
         self._link: BrokerLink | None = None

@@ -60,6 +60,8 @@ class ShareSettings(Struct):
     has_priority: Boolean = False
     has_no_time_limit: Boolean = field("1+", tag=0, default=False)
     """Whether the member renews its own locks. Only a server that lacks this field uses `acquire_timeout_ms` then."""
+    isolates_retries: Boolean = field("1+", tag=1, default=True)
+    """Whether a record is acquired alone even after a delay."""
 
 
 class OffsetRange(Struct):

@@ -117,7 +117,8 @@ def _config(request: ShareRequest, call: Call) -> ShareConfig:
         dead_letter = authorized_topic(call, dead_letter_topic.name, dead_letter_topic.topic_id, "WRITE")
     acquire_timeout_ms = None if settings.has_no_time_limit else settings.acquire_timeout_ms
     limits = settings.max_delivery_count, acquire_timeout_ms
-    return ShareConfig(request.group_id, sources, *limits, dead_letter, settings.has_priority)
+    config = ShareConfig(request.group_id, sources, *limits, dead_letter, settings.has_priority)
+    return config._replace(isolates_retries=settings.isolates_retries)
 
 
 def _attached(request: ShareRequest, call: Call) -> AttachedMember:

@@ -18,6 +18,7 @@ from kafkalite.local.share_groups.state_machine import (
     OwnersGone,
     PartitionSnapshot,
     Postponed,
+    PostponedRange,
     RecordState,
     Refused,
     Resume,
@@ -174,7 +175,7 @@ class World:
     def resume(self) -> None:
         if self.postponed:
             postponed = self.postponed.pop(self.random.randrange(len(self.postponed)))
-            self.step(Resume(postponed.first, postponed.last, postponed.delivery_count))
+            self.step(Resume([PostponedRange(postponed.first, postponed.last, postponed.delivery_count)]))
 
     def lose(self) -> None:
         self.locks = []

@@ -25,6 +25,7 @@ from kafkalite.local.share_groups.state_machine import (
     OwnersGone,
     PartitionSnapshot,
     Postponed,
+    PostponedRange,
     RecordState,
     Refused,
     Resume,
@@ -79,7 +80,7 @@ class Script:
                 event = Archive([(int(a), int(b)) for a, b in (word.split("-") for word in words)])
             case "resume":
                 first, last = map(int, words[0].split("-"))
-                event = Resume(first, last, int(options["after"]))
+                event = Resume([PostponedRange(first, last, int(options["after"]))])
             case "log-start":
                 event = LogStart(int(words[0]))
             case "reload":
@@ -182,7 +183,7 @@ def test_every_row_of_the_table_is_reached() -> None:
             Trigger.ABANDON: (OwnersGone(frozenset("a")), 5),
             Trigger.ARCHIVE: (Archive([(1, 1)]), 5),
             Trigger.POSTPONE: (Acknowledge("a", [Acknowledgement(1, 1, AcknowledgeType.RELEASE, 100)]), 5),
-            Trigger.RESUME: (Resume(1, 1, 1), 5),
+            Trigger.RESUME: (Resume([PostponedRange(1, 1, 1)]), 5),
         }
         if acknowledge_type is Trigger.EXHAUST:
             partition.max_delivery_count = 1
