@@ -28,7 +28,7 @@ from kafkalite.storage.cleaner import key_search, merging, published
 from kafkalite.storage.cleaner.compaction import COPY_BYTES, RetainedBatch, compacted, size_of
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
-from kafkalite.storage.index import index
+from kafkalite.storage.index import index, key_index
 from kafkalite.storage.index.index import BatchRow
 from kafkalite.storage.internal_logs import DELAYED_LOG
 from kafkalite.storage.operations import Copy, Relocation
@@ -225,10 +225,15 @@ class _Deletion:
             if not max_bytes:  # The topic's batches are not merged, so use the limit of compaction.
                 max_bytes = min(COPY_BYTES, topic.settings["max_message_bytes"])
 
-            retained_batches = (self._without_key(log_id, row, set(offsets), remembered) for row, offsets in batches)
+            dropped_by_row: dict[BatchRow, set[int]] = {}
+            retained_batches = (
+                self._without_key(log_id, row, set(offsets), remembered, dropped_by_row) for row, offsets in batches
+            )
             for copy in compacted(log_id, retained_batches, max_bytes, has_index=True):
-                # `with_dropped` finds the key index entries to delete, so that the commit need not decode the batches.
-                self._copies.append(copy.with_dropped(self._engine.journal))
+                # With the key index entries to delete, the commit need not decode the batches.
+                dropped_offsets = {offset for row in copy.replaced for offset in dropped_by_row.pop(row)}
+                dropped = {key_index.row_key(log_id, self._key): dropped_offsets} if dropped_offsets else {}
+                self._copies.append(copy._replace(dropped=dropped))
                 self.size += copy.batch.size
                 if self.size > self._max_bytes:
                     raise RecordTooLargeError(
@@ -238,8 +243,13 @@ class _Deletion:
             for _, offsets in batches:
                 self._offsets.setdefault(log_id, []).extend(offsets)
 
-    def _without_key(self, log_id: int, row: BatchRow, offsets: set[int], remembered: set[int]) -> RetainedBatch:
-        """Read a batch, and return the part of it that remains. `offsets` are those of the key's records."""
+    def _without_key(
+        self, log_id: int, row: BatchRow, offsets: set[int], remembered: set[int], dropped: dict[BatchRow, set[int]]
+    ) -> RetainedBatch:
+        """Read a batch, and return the part of it that remains. Put the offsets of the other part into `dropped`.
+
+        `offsets` are those of the key's records.
+        """
         envelope, columns = batch.decode(published.read(self._engine, log_id, row))
         if self._topic.has_log(log_id):
             # This also drops the key's records before the log start offset.
@@ -248,6 +258,7 @@ class _Deletion:
             # A dead letter from another topic may have the same key.
             numbers = [number for number, offset in enumerate(columns.offsets) if offset not in offsets]
         other_records = native.pick(columns, numbers)
+        dropped[row] = set(columns.offsets).difference(other_records.offsets)
 
         # Remaining tombstones keep the time at which compaction may remove them, which is stored as the base timestamp.
         horizon_ms = None

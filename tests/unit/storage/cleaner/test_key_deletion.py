@@ -11,6 +11,7 @@ import kafkalite
 from kafkalite import Store, Topic
 from kafkalite.storage.cleaner import key_deletion, published
 from tests.conftest import OpenStore
+from tests.kit.cost import cost_of
 
 pytestmark = pytest.mark.store("file", durability="none")
 
@@ -177,3 +178,16 @@ def test_scheduled_records_are_found_after_a_purge_has_rewritten_them(store: Sto
     assert deleted_count == 1
     assert [record.key for record in reminders.scheduled()] == [b"3"]
     assert [record.key for record in other.scheduled()] == [b"2"]
+
+
+def test_a_deletion_decodes_each_batch_once_and_touches_no_other_key(store: Store) -> None:
+    topic = store.topic("t", key=str, key_index=True)
+    keys = [str(number) for number in range(100)]
+    for _ in range(5):
+        topic.append_many([b"x"] * len(keys), keys=keys)
+
+    called = cost_of(lambda: topic.delete_key("7")).called
+
+    assert called["stored_columns"] <= 5
+    assert called["row_key"] <= 10
+    assert [record.key for record in topic.read()] == 5 * [key for key in keys if key != "7"]

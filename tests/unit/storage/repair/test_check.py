@@ -23,6 +23,7 @@ from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.repair import check
 from kafkalite.system.clock import Deadline
 from kafkalite.system.locks import is_free_within
+from tests.kit.cost import cost_of
 from tests.kit.small_store import journal_files
 from tests.unit.storage.kit import LOG, abandon, append, batch, copied, flip, frames_of, sized
 
@@ -319,3 +320,10 @@ def test_spare_segments_deleted_topics_and_strays_are_noted(tmp_path: Path) -> N
         assert re.match(r"1 log .*deleted topics", deleted_log)
         assert re.match(r"segment 2 .*prepared.*\b1048576 bytes", prepared_segment)
         assert "notes.txt" in foreign_file
+
+
+def test_key_entries_are_filtered_only_where_records_were_removed(store: kafkalite.Store) -> None:
+    topic = store.topic("indexed", key=str, key_index=True)
+    topic.append_many([b"x"] * 200, keys=[str(number % 4) for number in range(200)])
+
+    assert cost_of(store.check).called["_filter_entries"] == 0
