@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from kafkalite import Delivery, KafkaliteError, OffsetRanges, Store, Topic, Transaction
 from kafkalite.errors import UnsupportedError
-from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.records.limits import record_size, total_size
 from kafkalite.formats.records.partitioner import KeyPartitions
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import RepeatedLog, log
@@ -72,7 +72,7 @@ def settings_text(settings: Mapping[str, Any]) -> str:
 
 
 class PartitionRecords:
-    """Records of one partition, as columns. `sizes` has an upper bound on the bytes of each."""
+    """Records of one partition, as columns."""
 
     def __init__(self) -> None:
         self.offsets: list[int] = []
@@ -80,12 +80,16 @@ class PartitionRecords:
         self.keys: list[bytes | None] = []
         self.values: list[bytes | None] = []
         self.headers: list[Any] = []
-        self.sizes: list[int] = []
 
 
 def sizes_of(keys: Sequence[bytes | None], values: Sequence[bytes | None], headers: Sequence[Any]) -> list[int]:
     """Return an upper bound on the bytes of each record."""
     return [RECORD_BYTES + size for size in map(record_size, keys, values, headers, repeat(HEADER_BYTES))]
+
+
+def size_of(keys: Sequence[bytes | None], values: Sequence[bytes | None], headers: Sequence[Any]) -> int:
+    """Return the sum of `sizes_of`."""
+    return RECORD_BYTES * len(values) + total_size(keys, values, headers, HEADER_BYTES)
 
 
 class Destination:
@@ -118,7 +122,7 @@ class Destination:
         if not self.is_cluster:
             return needed
 
-        largest_bytes = min(max(part.sizes), MAX_MESSAGE_BYTES)
+        largest_bytes = min(max(sizes_of(part.keys, part.values, part.headers)), MAX_MESSAGE_BYTES)
         if largest_bytes > self.settings["max_message_bytes"]:
             needed["max_message_bytes"] = largest_bytes
 

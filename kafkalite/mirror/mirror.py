@@ -40,6 +40,7 @@ from kafkalite.mirror.destination import (
     is_apache_kafka,
     is_cluster,
     settings_text,
+    size_of,
     sizes_of,
 )
 from kafkalite.mirror.group_offsets import Committed, GroupOffsetSync
@@ -702,24 +703,27 @@ class MirrorCommit:
 
         Return the index of the first remaining record. An empty commit accepts at least one.
         """
-        sizes = sizes_of(batch.keys[start:], batch.values[start:], batch.headers[start:])
-        if self.size + sum(sizes) > max_bytes:
+        columns = batch.keys[start:], batch.values[start:], batch.headers[start:]
+        size = size_of(*columns)
+        end = len(batch)
+        if self.size + size > max_bytes:
+            sizes = sizes_of(*columns)
             fitting = bisect_right(list(accumulate(sizes)), max_bytes - self.size)
             if not self.parts:
                 fitting = max(fitting, 1)
             del sizes[fitting:]
-        if not sizes:
+            size = sum(sizes)
+            end = start + len(sizes)
+        if end == start:
             return start
 
-        end = start + len(sizes)
         part = self.parts.setdefault((topic, batch.partition), PartitionRecords())
         part.offsets += batch.offsets[start:end]
         part.timestamps_ms += batch.timestamps_ms[start:end]
         part.keys += batch.keys[start:end]
         part.values += batch.values[start:end]
         part.headers += batch.headers[start:end]
-        part.sizes += sizes
-        self.size += sum(sizes)
+        self.size += size
 
         progress = topic.partitions[batch.partition]
         progress.next_offset = part.offsets[-1] + 1

@@ -3,7 +3,9 @@
 The server enforces the limits on a client's batches, and kafkalite's client splits to fit them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from operator import itemgetter
 from typing import Final
 
 from kafkalite.errors import RecordTooLargeError
@@ -61,3 +63,23 @@ def record_size(
         name_size = len(name) if name.isascii() else len(name.encode(errors="replace"))
         size += header_overhead + name_size + len(data or b"")
     return size
+
+
+def total_size(
+    keys: Sequence[bytes | None],
+    values: Sequence[bytes | None],
+    headers: Sequence[Sequence[tuple[str, bytes | None]]],
+    header_overhead: int = MIN_HEADER_SIZE,
+) -> int:
+    """Return the sum of `record_size` over columns, without running Python code for each record."""
+    size = _total_length(keys) + _total_length(values)
+    if any(headers):
+        pairs = list(chain.from_iterable(headers))
+        names = "".join(map(itemgetter(0), pairs))
+        size += header_overhead * len(pairs) + len(names.encode(errors="replace"))
+        size += _total_length(map(itemgetter(1), pairs))
+    return size
+
+
+def _total_length(column: Iterable[bytes | None]) -> int:
+    return sum(map(len, filter(None, column)))

@@ -60,7 +60,7 @@ from kafkalite.formats.records.envelope import (
     seal,
 )
 from kafkalite.formats.records.kafka_v2 import LATEST_TIMESTAMP
-from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.records.limits import total_size
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.split import LOOKUP_BATCH_BYTES
 from kafkalite.storage.cleaner import published, retention
@@ -150,7 +150,7 @@ class KeyOffsetMap:
 
         new_key_count = len(self.offsets) - old_key_count
         if new_key_count > 0:
-            mean_key_bytes = _total_length(columns.keys) // len(columns.keys)
+            mean_key_bytes = total_size(columns.keys, (), ()) // len(columns.keys)
             self.size += new_key_count * (KEY_OVERHEAD + mean_key_bytes)
 
     def _end_transaction(self, producer_id: int, marker_type: int) -> None:
@@ -181,10 +181,6 @@ class KeyOffsetMap:
             base_offset, _ = batches[0]
             starts[producer_id] = base_offset
         return starts
-
-
-def _total_length(strings: Iterable[bytes | None]) -> int:
-    return sum(map(len, filter(None, strings)))
 
 
 def _select(columns: Columns, mask: Sequence[bool]) -> Columns:
@@ -274,9 +270,8 @@ def filter_batch(
 
 def size_of(columns: Columns) -> int:
     """Return an upper bound of the bytes of records, uncompressed."""
-    content_bytes = _total_length(chain(columns.keys, columns.values))
-    header_bytes = record_size(None, None, chain.from_iterable(columns.headers), HEADER_OVERHEAD)
-    return RECORD_OVERHEAD * len(columns.values) + content_bytes + header_bytes
+    content_bytes = total_size(columns.keys, columns.values, columns.headers, HEADER_OVERHEAD)
+    return RECORD_OVERHEAD * len(columns.values) + content_bytes
 
 
 @dataclass(slots=True)

@@ -403,3 +403,15 @@ def test_a_compacted_topic_takes_no_record_without_a_key(store: Store, put: Way)
         put(store, topic, b"value")
     put(store, topic, b"value", key=b"key")
     assert topic.end_offsets() == {0: 1}
+
+
+@pytest.mark.parametrize(
+    "pair", [("name", 1), (b"name", b"x"), ("\ud800", b"x"), ("name",), ("name", b"x", b"y"), "id", None], ids=ascii
+)
+def test_an_invalid_header_among_valid_tuples_is_refused(store: Store, pair: Any) -> None:
+    topic = store.topic("t")
+
+    with pytest.raises(SerializationError):
+        topic.append_many([b"a", b"b"], headers=[(("name", b"x"),), (("name", None), pair)])
+
+    assert list(topic.read()) == []

@@ -16,6 +16,7 @@ from kafkalite.errors import ConfigError, TopicSettingsError
 from kafkalite.formats.records import control, native
 from kafkalite.mirror import Mirror, Status, mirror
 from tests.conftest import OpenStore
+from tests.kit.cost import cost_of
 from tests.kit.manual_clock import until
 from tests.unit.local.read.kit import Wire
 from tests.unit.mirror.kit import following, offsets, rows
@@ -276,4 +277,16 @@ def test_a_mirror_that_its_own_late_claim_fences_continues(
     mirroring = Mirror(shop.path, copy.path, progress=lambda status: status.lag or mirroring.stop())
     mirroring.run()
     assert len(sessions) == 3
+    assert rows(copy) == rows(shop)
+
+
+def test_records_with_headers_are_not_sized_or_converted_one_by_one(
+    shop: kafkalite.Store, copy: kafkalite.Store
+) -> None:
+    topic = shop.topic("t")
+    topic.append_many([b"x"] * 1000, headers={"größe": b"1", "empty": None})
+
+    called = cost_of(lambda: Mirror(shop.location, copy.location).run(until="end")).called
+
+    assert called["record_size"] + called["header_tuple"] < 50
     assert rows(copy) == rows(shop)

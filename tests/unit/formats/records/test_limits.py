@@ -8,7 +8,7 @@ import pytest
 from kafkalite.errors import CorruptRecordError
 from kafkalite.formats.records import batch, compression, envelope, kafka_v2, native, runs
 from kafkalite.formats.records.compression import ZSTD
-from kafkalite.formats.records.limits import record_size
+from kafkalite.formats.records.limits import record_size, total_size
 
 LIMIT = 10_000
 
@@ -92,3 +92,12 @@ def test_more_headers_than_a_producer_now_compresses_stay_readable() -> None:
     assert headers[0][0] is headers[-1][-1]
     with pytest.raises(CorruptRecordError, match="records and headers"):
         batch.opened(stored(801))
+
+
+def test_the_size_of_columns_counts_keys_values_and_headers_in_utf_8() -> None:
+    keys = [b"key", None, b""]
+    values = [None, b"value", b""]
+    headers = [(), (("größe", b"12"), ("", None)), (("\U0001f600", b""),)]
+
+    assert total_size(keys, values, headers, 10) == 3 + 5 + (7 + 2) + 4 + 3 * 10
+    assert total_size(keys, values, headers) == sum(map(record_size, keys, values, headers, strict=True))
