@@ -284,16 +284,14 @@ class Shipper:
                 return ""
             return self._take_over_problem()
 
-        if token == owner_token and (
-            is_replica or not shipping.lacks_commits(journal, last_written.end, last_written.era, end)
-        ):
+        if token == owner_token and (is_replica or not self._lacks_commits(last_written, end)):
             return ""
 
         claim = archive.read_intact(self._bucket, RESTORES, token)
         if claim is None and is_replica:
             # Elections raise a replica's era, so its token can be higher without a restore.
             return ""
-        if token == owner_token or claim is None or shipping.lacks_commits(journal, claim.end, claim.era, end):
+        if token == owner_token or claim is None or self._lacks_commits(claim, end):
             return (
                 f"has commits that {path} lacks, and no record that this copy was restored from it: restore it "
                 "from this URL, with credentials that may write, or choose another URL"
@@ -301,6 +299,11 @@ class Shipper:
         if claim.era // RESTORE_ERAS != owner_token:
             return superseded_problem
         return self._take_over_problem()
+
+    def _lacks_commits(self, entry: Entry, end: JournalEnd) -> bool:
+        """Return whether the journal up to `end` is known to lack commits that the backup had at `entry`."""
+        engine = self._engine
+        return shipping.lacks_commits(engine.journal, entry.end, entry.era, end, engine.replaced_tail)
 
     def _was_restored_from(self, last_written: Entry, token: int) -> bool:
         """Return whether a restore claimed this token when the log ended where it ends now."""

@@ -103,10 +103,11 @@ def spans_between(journal: Journal, start: JournalEnd, end: JournalEnd) -> list[
     return spans[::-1]
 
 
-def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd) -> bool:
+def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd, replaced_tail: int) -> bool:
     """Return whether the journal up to `end` is known to lack the commits up to `point`, which are of at most `era`.
 
-    It is not known if their segment was freed or is damaged, or if a vacuum or repair has rewritten the journal since.
+    It is not known if their segment was freed or is damaged. If the journal was rewritten since, all that is known is
+    the superblock's `replaced_tail`.
 
     `point` is a position and chain that a backup has reached. The uploader uses this to detect that a store is an
     outdated or diverged copy, which must not continue that backup.
@@ -121,7 +122,7 @@ def lacks_commits(journal: Journal, point: JournalEnd, era: int, end: JournalEnd
 
         is_rewritten = headers[0].number > number or headers[0].era > era
         if is_rewritten:
-            return False
+            return 0 < replaced_tail < point.position
 
         spans = _spans_of(headers, end)
         span = next((span for span in spans if segment.number_of(span.end.position) == number), None)

@@ -26,6 +26,7 @@ half with the higher write number wins, so after a torn write the other half is 
      144     8  copy              the id of this replica; 0 in a store that is not replicated
      152     8  epoch             highest leader epoch in which this replica participated
      160     8  session           when open: the ctime of the file run/session in ns, which no copy has; 0 for none
+     168     8  replaced tail     where the journal ended that a vacuum, repair or migration replaced; 0 when unknown
     4088     8  checksum          XXH3 of bytes 0 to 4088
 
 A creation writes both halves before it returns. So a creation was not finished if the file is empty, if both halves are
@@ -46,10 +47,10 @@ FORMAT_VERSION: Final = 2
 NOT_A_STORE_FIX: Final = "choose a new or empty path, or, if this was a store, salvage it with `kafkalite repair`"
 HALF_SIZE: Final = 4096
 SIZE: Final = 2 * HALF_SIZE
-_LAYOUT: Final = Struct(">8sHB5xQ16s16sQQQQIIQQQQQQQQq")
+_LAYOUT: Final = Struct(">8sHB5xQ16s16sQQQQIIQQQQQQQQqQ")
 _CHECKSUM: Final = Struct(">Q")
 _CHECKSUM_START: Final = HALF_SIZE - _CHECKSUM.size
-assert _LAYOUT.size == 168
+assert _LAYOUT.size == 176
 
 
 class SuperblockState(IntEnum):
@@ -89,6 +90,7 @@ class Superblock(NamedTuple):
     copy: int = 0
     epoch: int = 0
     session: int = 0
+    replaced_tail: int = 0
 
     @property
     def has_clean_end(self) -> bool:

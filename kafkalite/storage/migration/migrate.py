@@ -124,7 +124,7 @@ def _explained(place: Place) -> Iterator[None]:
 def _rewrite(place: Place, block: Superblock, new_place: Place, progress: RebuildProgress) -> None:
     with contextlib.closing(OldJournal(place, block)) as journal:
         regions = journal.regions()
-        settings, total_bytes = _survey(journal, progress)
+        settings, total_bytes, tail = _survey(journal, progress)
         origin = writer.Origin(
             place,
             block.store_id,
@@ -132,6 +132,7 @@ def _rewrite(place: Place, block: Superblock, new_place: Place, progress: Rebuil
             last_era=max(block.era, *(region.header.era for region in regions if region.header)),
             last_segment=max(region.number for region in regions),
             write_number=block.write_number,
+            tail=tail,
             copy=block.copy,
             epoch=block.epoch,
         )
@@ -142,16 +143,17 @@ def _rewrite(place: Place, block: Superblock, new_place: Place, progress: Rebuil
             builder.write_clean_end()
 
 
-def _survey(journal: OldJournal, progress: RebuildProgress) -> tuple[dict[str, Any], int]:
-    """Return the store's settings, and the size of all frames."""
+def _survey(journal: OldJournal, progress: RebuildProgress) -> tuple[dict[str, Any], int, int]:
+    """Return the store's settings, the size of all frames, and the position at which the journal ends."""
     stored_settings = {}
     total_bytes = 0
-    for old_frame in journal.scan().frames():
+    scan = journal.scan()
+    for old_frame in scan.frames():
         total_bytes += frame.padded_size(old_frame.length)
         if old_frame.log_id == CATALOG_LOG and (packed := packed_settings(old_frame)):
             stored_settings = msgpack.unpackb(packed)
         progress.step()
-    return config.defaults("store") | stored_settings, total_bytes
+    return config.defaults("store") | stored_settings, total_bytes, scan.end.position
 
 
 def _reported(frames: Iterator[Frame], progress: RebuildProgress, total_bytes: int) -> Iterator[Frame]:

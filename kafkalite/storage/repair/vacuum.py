@@ -26,6 +26,7 @@ from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.old_format import locate_migrated
 from kafkalite.storage.opening import rebuilding
 from kafkalite.storage.repair import writer
+from kafkalite.storage.repair.damaged_files import read_superblock
 from kafkalite.storage.repair.lost_outcomes import SalvagedBatch
 from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.storage.repair.sole_access import check_is_store, exclusive_access
@@ -37,18 +38,20 @@ def vacuum_store(path: str | os.PathLike[str], groups: Groups, progress: Progres
     place = locate_migrated(path)
     check_is_store(place)
     bytes_before = _length_while_closed(place)
+    block, _ = read_superblock(place)
+    tail = block.tail if block else 0  # The purge moves it.
 
     try:
         problems = _purge(place, groups)
     except StoreFullError:
         # Moving batches needs room. Shrink a single file first, and let the purge exceed `max_store_bytes`.
         if not place.is_directory:
-            _shrink(place, progress)
+            _shrink(place, tail, progress)
         problems = _purge(place, groups, may_exceed_bound=True)
 
     is_replaced = False
     if not place.is_directory:
-        is_replaced = _shrink(place, progress)
+        is_replaced = _shrink(place, tail, progress)
 
     try:
         with exclusive_access(place):
@@ -115,8 +118,11 @@ def _damage_error(place: Place, problem: object) -> CorruptRecordError:
     return CorruptRecordError(f"{place.path} is damaged: {problem}: repair it first, with `kafkalite repair`")
 
 
-def _shrink(place: Place, progress: Progress | None) -> bool:
-    """Replace a single file by a copy of its contents, if that is shorter; return whether it is."""
+def _shrink(place: Place, tail: int, progress: Progress | None) -> bool:
+    """Replace a single file by a copy of its contents, if that is shorter; return whether it is.
+
+    `tail` is where its journal ended before the vacuum.
+    """
     with _opened(place) as engine, engine.reading, engine.snapshot() as transaction:
         # `StaleRows` remembers the deleted topics and the log start offsets, which stay readable after the snapshot.
         stale_rows = StaleRows(transaction)
@@ -126,7 +132,7 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
     with exclusive_access(place) as release, writer.new_store(place) as new_place:
         own_files.require_copy(place.replaced, place, own_files.store_ids(place.path))
         disk.unlink(place.replaced)  # An interrupted vacuum may have left its old file.
-        _rewrite(place, new_place, Salvage(place, progress=progress), stale_rows, live_bytes)
+        _rewrite(place, new_place, Salvage(place, progress=progress), stale_rows, live_bytes, tail)
 
         is_shorter = disk.path_size(new_place.file) < disk.path_size(place.file)
         if is_shorter:
@@ -136,7 +142,9 @@ def _shrink(place: Place, progress: Progress | None) -> bool:
     return is_shorter
 
 
-def _rewrite(place: Place, new_place: Place, salvage: Salvage, stale_rows: StaleRows, live_bytes: int) -> None:
+def _rewrite(
+    place: Place, new_place: Place, salvage: Salvage, stale_rows: StaleRows, live_bytes: int, tail: int
+) -> None:
     """Write the store's live batches to another path, and read them back.
 
     `live_bytes` is an estimate of their size, from which the sizes of the new segments are chosen.
@@ -148,7 +156,7 @@ def _rewrite(place: Place, new_place: Place, salvage: Salvage, stale_rows: Stale
         start_offset: int = stale_rows.starts.get(entry.log_id, 0)
         return entry.last_offset >= start_offset
 
-    writer.build(new_place, salvage, is_live, live_bytes)
+    writer.build(new_place, salvage, is_live, live_bytes, tail)
 
     # A salvage skips damage. Unlike a repair, a vacuum deletes the original, so it must not accept any.
     problems = [*salvage.problems, *salvage.damages, *salvage.lost, *salvage.torn]

@@ -43,6 +43,8 @@ class Origin(NamedTuple):
     last_era: int
     last_segment: int
     write_number: int
+    tail: int
+    """Where its journal ends; 0 if that is not known."""
     copy: int = 0
     """With `epoch`, the superblock's fields of a store that stays a replica."""
     epoch: int = 0
@@ -90,11 +92,16 @@ def verify_new_store(new_place: Place, progress: Progress | None = None) -> None
 
 
 def build(
-    new_place: Place, salvage: Salvage, is_kept: Callable[[SalvagedBatch], bool] = always, size: int = UNKNOWN_SIZE
+    new_place: Place,
+    salvage: Salvage,
+    is_kept: Callable[[SalvagedBatch], bool] = always,
+    size: int = UNKNOWN_SIZE,
+    tail: int = 0,
 ) -> None:
     """Write the salvaged batches as a new store at `new_place`, closed cleanly, without an index.
 
-    Segments get smaller near the expected `size` of all frames, so that little of the last one stays empty.
+    Segments get smaller near the expected `size` of all frames, so that little of the last one stays empty. `tail` is
+    where the old journal ended before the caller wrote to it, if it did.
 
     `is_kept` selects the batches to write: a vacuum omits the removed ones. This iterates `salvage`, which has its
     findings afterward.
@@ -104,6 +111,7 @@ def build(
     if salvage.superblock:
         eras.append(salvage.superblock.era)
         write_number = salvage.superblock.write_number
+        tail = tail or salvage.superblock.tail
     origin = Origin(
         salvage.place,
         salvage.store_id,
@@ -111,6 +119,7 @@ def build(
         last_era=max(eras, default=0),
         last_segment=max(salvage.segments, default=0),
         write_number=write_number,
+        tail=tail,
     )
 
     with contextlib.closing(Builder(new_place, origin, size)) as builder:
@@ -238,6 +247,7 @@ class Builder:
                 index_size=0,
                 copy=self._origin.copy,
                 epoch=self._origin.epoch,
+                replaced_tail=self._origin.tail,
             )
             for half in range(2):  # Both halves are written, in case one is damaged later.
                 superblock.write(fd, closed_block._replace(write_number=closed_block.write_number + half))

@@ -8,7 +8,7 @@ import pytest
 
 import kafkalite
 from kafkalite.backup import Uploader, restore
-from kafkalite.errors import StoreVersionError
+from kafkalite.errors import ConfigError, StoreVersionError
 from tests.kit import procs
 from tests.kit.format_1_stores import LAST
 from tests.kit.golden_stores import ROOT
@@ -52,6 +52,18 @@ with kafkalite.connect(sys.argv[1], segment_bytes=1 << 19) as store:
             print(datetime.now(UTC).isoformat())
             time.sleep(0.02)
     uploader.close()
+"""
+
+COPY_THEN_UPLOAD = """
+import sys
+import kafkalite
+from kafkalite.backup import Uploader
+
+with kafkalite.connect(sys.argv[1]) as store:
+    store.topic("events").append(b"0")
+    store.backup(sys.argv[2])
+    store.topic("events").append(b"1")
+    Uploader(store, sys.argv[3]).sync()
 """
 
 CLIENT = """
@@ -128,6 +140,23 @@ def test_an_old_backup_is_restored_and_continued(tmp_path, old_sources, name):
     assert values(tmp_path / f"new-{name}") == numbers(61)
     with kafkalite.connect(tmp_path / f"whole-{name}") as store:
         assert [record.value for record in store.topic("events").scheduled()] == [b"later"]
+
+
+@every_name
+def test_an_outdated_copy_does_not_take_an_old_backup(tmp_path, old_sources, name):
+    (tmp_path / "bucket").mkdir()
+    url = (tmp_path / "bucket").as_uri()
+    outdated = tmp_path / f"outdated-{name}"
+    with old_python(old_sources, COPY_THEN_UPLOAD, tmp_path / name, outdated, url) as uploader:
+        uploader.succeed()
+
+    with kafkalite.connect(outdated) as store, pytest.raises(ConfigError, match=r"has commits that .* lacks"):
+        Uploader(store, url).sync()
+    with kafkalite.connect(tmp_path / name) as store:
+        Uploader(store, url).sync()
+    restore(url, tmp_path / f"restored-{name}")
+
+    assert values(tmp_path / f"restored-{name}") == numbers(2)
 
 
 @every_name

@@ -178,6 +178,19 @@ def test_a_plain_copy_that_lacks_commits_is_refused(site: Site, open_store: Open
     site.assert_restores()
 
 
+def test_a_vacuumed_copy_that_lacks_commits_is_refused(site, open_store):
+    site.append(12, 100_000)
+    site.delete_all()  # Otherwise a vacuum would have no reason to rewrite the file.
+    path = site.store.backup(site.directory / "older.klite").path
+    site.append(1, 100_000)
+    site.uploader().sync()
+    kafkalite.vacuum(path)
+
+    with pytest.raises(ConfigError, match=r"has commits that .* lacks"):
+        Site(open_store(path), site.directory).uploader().sync()
+    site.assert_restores()
+
+
 def test_a_plain_copy_with_all_commits_takes_the_url(site: Site, open_store: OpenStore) -> None:
     upload(moved := Site(open_store(site.store.backup(site.directory / "moved").path), site.directory))
     with pytest.raises(ConfigError, match="lacks"):
