@@ -10,6 +10,7 @@ Modules:
     topics       finds and opens the topics of a query
     columns      checks how a query uses their columns
     database     a private DuckDB database
+    lease        lends databases to one query at a time
 
     query        a SELECT without EMIT
     table        presents a topic to DuckDB

@@ -25,7 +25,7 @@ from kafkalite.formats.tables.declared import parse_columns, parse_type, unquote
 from kafkalite.formats.tables.kinds import quoted
 from kafkalite.formats.tables.layout import MAX_FIELDS, METADATA_COLUMNS, Layout
 from kafkalite.sql.ksql import BY_OFFSET
-from kafkalite.sql.syntax import Node, children
+from kafkalite.sql.syntax import Node, children, objects
 
 TYPE_ERRORS: Final = ("Binder Error", "Conversion Error", "Invalid Input Error", "Out of Range Error", "Mismatch Type")
 """How DuckDB's messages start if a column's type, or a missing column, can be the cause."""
@@ -97,8 +97,9 @@ def usage(tree: Node | None, tokens: Iterable[str]) -> ColumnUsage:
     tables: list[str] = []
     aliases: set[str] = set()
     has_star = False
-    sort_keys = [part["expression"] for part in _objects(tree) if "null_order" in part]
-    for part in _objects(tree):
+    parts = list(objects(tree))
+    sort_keys = [part["expression"] for part in parts if "null_order" in part]
+    for part in parts:
         kind = part.get("type")
         if kind == "STAR" and any(part is sort_key for sort_key in sort_keys):  # ORDER BY ALL uses only the result
             continue
@@ -111,16 +112,9 @@ def usage(tree: Node | None, tokens: Iterable[str]) -> ColumnUsage:
         has_star |= kind == "BASE_TABLE" and bool(part["column_name_alias"])
 
     # In `SELECT t FROM orders t`, the name of the table stands for its whole row.
-    paths = (part["column_names"] for part in _objects(tree) if part.get("class") == "COLUMN_REF")
+    paths = (part["column_names"] for part in parts if part.get("class") == "COLUMN_REF")
     uses_whole_row = any(len(path) == 1 and fold(path[0]) in aliases for path in paths)
     return ColumnUsage(names, tables, has_star or uses_whole_row)
-
-
-def _objects(tree: Any) -> Iterator[Node]:
-    if isinstance(tree, dict):
-        yield tree
-    for part in children(tree):
-        yield from _objects(part)
 
 
 def explain(error: QueryError, words: Collection[str], layouts: Mapping[str, Layout]) -> QueryError:

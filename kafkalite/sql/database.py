@@ -37,12 +37,6 @@ def connect() -> duckdb.DuckDBPyConnection:
     return Interruptible()(connected)
 
 
-def add_table(database: duckdb.DuckDBPyConnection, name: str, table: TopicTable) -> None:
-    """Register a topic's table under a name."""
-    layout = table.layout
-    database.from_arrow(table).project(", ".join(layout.projection(layout.schema.names))).create_view(name)
-
-
 class Interruptible:
     """Runs functions that use DuckDB, so that Ctrl-C interrupts them and they raise kafkalite's errors.
 

@@ -11,8 +11,8 @@ from kafkalite import Store
 from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
-from kafkalite.sql.database import Interruptible, add_table, connect
 from kafkalite.sql.ksql import expanded, uses_offsets
+from kafkalite.sql.lease import Lease, leaves_no_trace
 from kafkalite.sql.persistent import Insertion
 from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
 from kafkalite.sql.stored import StoredRecords
@@ -131,17 +131,17 @@ class StoredQuery:
         self._store = store
         self._query = query
         self._parameters = parameters
-        self._database = connect()
-        self._cursor = self._database.cursor()
-        self._interruptible = Interruptible(self._database, self._cursor)
+        self._lease = Lease(is_reusable=True)
         self._sources: dict[str, _Source] = {}
         self._relation: Any = None
         self._first_rows: list[Any] | None = None
 
         try:
-            self._tree = self._interruptible(self._parse)
+            self._tree = self._lease.run(self._parse)
         except QueryError as error:
             raise with_hint(store, query, error, ()) from error.__cause__
+        if not leaves_no_trace(self._tree):
+            self._lease = Lease(is_reusable=False)
 
         tokens = [token.text for token in tokenize(query)]
         self._usage = columns.usage(self._tree, tokens)
@@ -153,10 +153,14 @@ class StoredQuery:
         if self._tree is not None and uses_offsets(self._tree):
             is_table = {name.lower(): source.topic.is_compacted for name, source in self._sources.items()}
             tree = self._tree
-            self._query = self._interruptible(lambda: text_of(self._database, expanded(self._database, tree, is_table)))
+            self._query = self._lease.run(lambda: text_of(self._database, expanded(self._database, tree, is_table)))
         if any(part["class"] == "SUBQUERY" for part in walk(self._tree)):
             self._find_shadowing_fields()
         self._bind()
+
+    @property
+    def _database(self) -> duckdb.DuckDBPyConnection:
+        return self._lease.connection
 
     def _find_shadowing_fields(self) -> None:
         """Search for fields that the sample may have missed, because a subquery would use the outer query's instead."""
@@ -189,16 +193,16 @@ class StoredQuery:
 
         def relation() -> Any:
             for name, source in self._sources.items():
-                add_table(self._database, name, source.table)
+                self._lease.add_table(name, source.table)
             return self._database.sql(self._query, params=self._parameters)
 
         while True:
-            self._interruptible.tables = [source.new_table() for source in self._sources.values()]
+            self._lease.interruptible.tables = [source.new_table() for source in self._sources.values()]
             layouts = {name: source.layout for name, source in self._sources.items()}
             if self._tree is not None:
                 columns.check(self._tree, layouts, self._parameters)
             try:
-                self._relation = self._interruptible(relation)
+                self._relation = self._lease.run(relation)
             except QueryError as error:
                 self._recover(error)
             else:
@@ -228,7 +232,7 @@ class StoredQuery:
         restarts = 0
         while True:
             try:
-                result = self._interruptible(call)
+                result = self._lease.run(call)
             except QueryError as error:
                 self._recover(error)
             else:
@@ -249,7 +253,7 @@ class StoredQuery:
         """Start the query, unless it has started, and return its first rows."""
 
         def execute() -> list[Any]:
-            return self._cursor.execute(self._query, self._parameters).fetchmany(FETCH_ROWS + 1)
+            return self._lease.cursor.execute(self._query, self._parameters).fetchmany(FETCH_ROWS + 1)
 
         if self._first_rows is None:
             self._first_rows = self._run(execute, lambda rows: len(rows) <= FETCH_ROWS)
@@ -261,7 +265,7 @@ class StoredQuery:
         while rows:
             yield from rows
             try:
-                rows = self._interruptible(lambda: self._cursor.fetchmany(FETCH_ROWS))
+                rows = self._lease.run(lambda: self._lease.cursor.fetchmany(FETCH_ROWS))
             except QueryError as error:
                 raise self._explained(error) from error.__cause__
 

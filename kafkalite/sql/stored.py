@@ -95,6 +95,9 @@ def prune(topic: RawTopic, ranges: dict[int, range], condition: Condition) -> di
     A lower bound on the timestamp moves the start. An upper bound removes nothing, since timestamps need not be in
     order. A range that is excluded entirely becomes empty at its end.
     """
+    if {"_partition", "_offset", "_timestamp"}.isdisjoint(condition.names):
+        return ranges
+
     pruned = {partition: _prune_offsets(partition, offsets, condition) for partition, offsets in ranges.items()}
     min_timestamp_ms = _min_timestamp_ms(condition) if "_timestamp" in condition.names else 0
     if min_timestamp_ms:

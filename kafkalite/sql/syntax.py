@@ -53,12 +53,18 @@ def children(tree: Any) -> Iterable[Any]:
     return ()
 
 
-def walk(tree: Any) -> Iterator[Node]:
-    """Yield all expressions in a tree, outermost first."""
-    if isinstance(tree, dict) and "class" in tree:
+def objects(tree: Any) -> Iterator[Node]:
+    """Yield all objects in a tree, outermost first."""
+    if isinstance(tree, dict):
         yield tree
     for part in children(tree):
-        yield from walk(part)
+        if isinstance(part, (dict, list)):
+            yield from objects(part)
+
+
+def walk(tree: Any) -> Iterator[Node]:
+    """Yield all expressions in a tree, outermost first."""
+    return (part for part in objects(tree) if "class" in part)
 
 
 def conjuncts(condition: Node | None) -> list[Node]:

@@ -2,6 +2,7 @@
 
 import gc
 import threading
+from collections import deque
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ from kafkalite.errors import CorruptRecordError, QueryError, UnsupportedError
 
 pytest.importorskip("duckdb")
 
-from kafkalite.sql import database
+from kafkalite.sql import database, lease
 from tests.unit.sql.query_kit import store
 
 __all__ = ["store"]  # fixtures
@@ -176,6 +177,7 @@ def test_show_tables_lists_the_topics(store: kafkalite.Store) -> None:
 
 def test_a_query_that_needs_too_much_memory_fails(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(database.SETTINGS, "memory_limit", "20MB")
+    monkeypatch.setattr(lease, "_kept", deque())  # Only a new database has the setting, and only this test gets it.
     with pytest.raises(QueryError, match="Out of Memory"):
         list(store.sql("SELECT a.id, random() r FROM orders a, orders b, orders c, orders d ORDER BY r"))
 
