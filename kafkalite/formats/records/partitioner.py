@@ -17,8 +17,9 @@ SEED: Final = 0x9747B28C
 MULTIPLIER: Final = 0x5BD1E995
 MASK32: Final = 0xFFFF_FFFF
 POSITIVE: Final = 0x7FFF_FFFF
-MAX_CACHED_KEYS: Final = 100_000
-MAX_CACHED_KEY_SIZE: Final = 128
+MAX_CACHE_BYTES: Final = 16 << 20
+ENTRY_BYTES: Final = 100
+"""The approximate memory that a cached key takes in addition to its bytes."""
 
 
 def murmur2(key: bytes) -> int:
@@ -27,7 +28,7 @@ def murmur2(key: bytes) -> int:
     state = SEED ^ size
     for word in unpack_from(f"<{size >> 2}I", key):
         word = word * MULTIPLIER & MASK32  # noqa: PLW2901  (as the hash is usually written)
-        state = (state * MULTIPLIER & MASK32) ^ ((word ^ word >> 24) * MULTIPLIER & MASK32)
+        state = (state * MULTIPLIER ^ (word ^ word >> 24) * MULTIPLIER) & MASK32
     if size & 3:
         state = (state ^ int.from_bytes(key[size & ~3 :], "little")) * MULTIPLIER & MASK32
     state = (state ^ state >> 13) * MULTIPLIER & MASK32
@@ -38,23 +39,27 @@ def murmur2(key: bytes) -> int:
 class KeyPartitions(dict[bytes, int]):
     """Maps keys to partitions, for a topic with this many partitions: `partitions[key]`.
 
-    It holds at most `MAX_CACHED_KEYS` keys of at most `MAX_CACHED_KEY_SIZE` bytes. Threads may share it.
+    It takes about `MAX_CACHE_BYTES` of memory at most. Threads may share it.
     """
+
+    __slots__ = ("_cached_bytes", "partition_count")
 
     def __init__(self, partition_count: int) -> None:
         assert partition_count > 0
         super().__init__()
         self.partition_count = partition_count
+        self._cached_bytes = 0
 
     def __missing__(self, key: bytes) -> int:
         if self.partition_count == 1:
             return 0
 
         partition = (murmur2(key) & POSITIVE) % self.partition_count
-        if len(key) <= MAX_CACHED_KEY_SIZE:
-            if len(self) >= MAX_CACHED_KEYS:
-                self.clear()
-            self[key] = partition
+        self[key] = partition
+        self._cached_bytes += len(key) + ENTRY_BYTES
+        if self._cached_bytes > MAX_CACHE_BYTES:
+            self._cached_bytes = 0
+            self.clear()
         return partition
 
     def misplaced(self, keys: Iterable[bytes | None], partition: int) -> list[int]:

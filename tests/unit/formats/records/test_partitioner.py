@@ -77,22 +77,24 @@ def test_no_key_is_hashed_for_a_single_partition(monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_full_cache_is_emptied_and_answers_stay_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(partitioner, "MAX_CACHED_KEYS", 10)
+    monkeypatch.setattr(partitioner, "MAX_CACHE_BYTES", 10 * (partitioner.ENTRY_BYTES + 6))
     partitions = KeyPartitions(7)
-    keys = [b"key-%d" % number for number in range(35)]
+    keys = [b"key-%02d" % number for number in range(35)]
     first = [partitions[key] for key in keys]
-    assert len(partitions) == 5
+    assert len(partitions) == 2
     assert [partitions[key] for key in keys] == first
     assert len(partitions) <= 10
 
 
-def test_a_key_too_long_to_keep_is_hashed_each_time() -> None:
+def test_long_keys_are_cached_within_the_limit_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(partitioner, "MAX_CACHE_BYTES", 5000)
     partitions = KeyPartitions(7)
-    longest = bytes(partitioner.MAX_CACHED_KEY_SIZE)
-    longer = bytes(partitioner.MAX_CACHED_KEY_SIZE + 1)
-    assert partitions[longest] == (murmur2(longest) & 0x7FFFFFFF) % 7
-    assert partitions[longer] == (murmur2(longer) & 0x7FFFFFFF) % 7
-    assert list(partitions) == [longest]
+    partitions[bytes(1000)]
+    assert list(partitions) == [bytes(1000)]
+
+    for size in (1001, 2000, 3000, 6000, 1):
+        assert partitions[bytes(size)] == (murmur2(bytes(size)) & 0x7FFFFFFF) % 7
+        assert sum(map(len, partitions)) <= 5000
 
 
 def test_cache_get_adds_no_entry() -> None:
