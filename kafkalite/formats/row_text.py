@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Final
 
-_NEEDS_QUOTES: Final = re.compile(r'[,"\r\n]|\A\Z')
+_NEEDS_QUOTES: Final = re.compile(r'[,"\r\n]')
 _FORMULA_START: Final = re.compile(r"[\t\r\n]|\s*[=+\-@\uff1d\uff0b\uff0d\uff20]")
 """What can make a spreadsheet run a cell, even a quoted one. Some also accept the full-width forms of the signs."""
 _NEGATIVE_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]+)?")
@@ -27,7 +27,7 @@ def exact_blob(data: bytes) -> str:
 
 def as_text(value: object, blob: Callable[[bytes], str] = readable_blob) -> str:
     """Format a value that is not null. Lists, structs and maps become JSON."""
-    if isinstance(value, str | int | float):
+    if isinstance(value, (str, int, float)):
         return str(value)
     if isinstance(value, Decimal):
         return format(value, "f")
@@ -64,22 +64,24 @@ def csv_line(values: Iterable[object], *, raw: bool) -> str:
 
     Unless `raw` is set, text that a spreadsheet would run as a formula gets a leading apostrophe.
     """
-    return ",".join(_csv_field(value, raw=raw) for value in values)
+    fields = []
+    for value in values:
+        if value is None:
+            fields.append("")
+        elif isinstance(value, (int, float)):
+            fields.append(str(value))
+        elif isinstance(value, str):
+            fields.append(_csv_field(value, may_be_formula=not raw))
+        else:
+            fields.append(_csv_field(as_text(value, exact_blob), may_be_formula=not raw and isinstance(value, bytes)))
+    return ",".join(fields)
 
 
-def _is_formula(text: str) -> bool:
+def _csv_field(text: str, *, may_be_formula: bool) -> str:
     # A negative number is harmless, and is often text: JSON stores decimals as strings.
-    return _FORMULA_START.match(text) is not None and not _NEGATIVE_NUMBER.fullmatch(text)
-
-
-def _csv_field(value: object, *, raw: bool) -> str:
-    if value is None:
-        return ""
-
-    text = as_text(value, exact_blob)
-    if not raw and isinstance(value, str | bytes) and _is_formula(text):
+    if may_be_formula and _FORMULA_START.match(text) and not _NEGATIVE_NUMBER.fullmatch(text):
         text = f"'{text}"
-    if not _NEEDS_QUOTES.search(text):
+    if text and not _NEEDS_QUOTES.search(text):
         return text
     return '"' + text.replace('"', '""') + '"'
 

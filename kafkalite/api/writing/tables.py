@@ -107,8 +107,10 @@ class TableRows:
 
         keys = None
         if self._key_column is not None:
-            keys = _without_nan(columns[self._key_column])
+            keys = columns[self._key_column]
             key_type = self._types[self._key_column]
+            if _may_have_nan(key_type):
+                keys = _without_nan(keys)
             if pa.types.is_floating(key_type) and _distinguishes_integers(self._key_serde):
                 keys = _whole_floats_as_integers(self._key_column, keys, key_type)
             if isinstance(self._key_serde, BytesSerde):
@@ -154,9 +156,9 @@ class TableRows:
             # The rows will be JSON. This raises `TopicSettingsError` if the topic's format does not accept that.
             recorded.check_format(self._topic_name, "value", self._value_format, "json")
 
-        # JSON has no NaN. Searching the name of a type also finds the floats inside lists and structs.
+        # JSON has no NaN.
         for name, arrow_type in self._types.items():
-            if re.search("float|double", str(arrow_type)):
+            if _may_have_nan(arrow_type):
                 columns[name] = _without_nan(columns[name])
         rows = _as_rows(columns)
         if serde == JSON:
@@ -237,8 +239,13 @@ def _whole_floats_as_integers(name: str, keys: list[Any], arrow_type: pa.DataTyp
 
 def _as_rows(columns: dict[str, list[Any]]) -> list[dict[str, Any]]:
     """Transpose columns into one dict for each row."""
-    rows = zip(*columns.values(), strict=True)
-    return [dict(zip(columns, row, strict=True)) for row in rows]
+    # Copying a dict that has all keys, and then filling it, is faster than building each one.
+    empty_row = dict.fromkeys(columns)
+    rows = [empty_row.copy() for _ in next(iter(columns.values()), ())]
+    for name, values in columns.items():
+        for row, value in zip(rows, values, strict=True):
+            row[name] = value
+    return rows
 
 
 def _sql_type(arrow_type: pa.DataType) -> str:
@@ -380,6 +387,11 @@ def _python_values(name: str, array: pa.Array, arrow_type: pa.DataType) -> list[
     if arrow_type == pa.json_():
         return [None if text is None else msgspec.json.decode(text) for text in values]
     return values
+
+
+def _may_have_nan(arrow_type: pa.DataType) -> bool:
+    """Return whether a type may have floats. Searching its name also finds those inside lists and structs."""
+    return re.search("float|double|extension", str(arrow_type)) is not None
 
 
 def _without_nan(values: Iterable[Any]) -> list[Any]:

@@ -93,12 +93,15 @@ class _Csv:
     def lines(self, columns: Sequence[str], rows: Sequence[Row]) -> Iterator[str]:
         if not self._has_header:
             self._has_header = True
-            yield self._line(columns, DELETED)
+            yield self._line([*columns, DELETED] if self._may_retract else columns)
         for row in rows:
-            yield self._line(row, "true" if change_of(row).deleted else "false")
+            if self._may_retract:
+                yield self._line([*row, "true" if change_of(row).deleted else "false"])
+            else:
+                yield self._line(row)
 
-    def _line(self, values: Sequence[object], deleted: str) -> str:
-        line = csv_line([*values, deleted] if self._may_retract else values, raw=self._raw)
+    def _line(self, values: Sequence[object]) -> str:
+        line = csv_line(values, raw=self._raw)
         return printable(line) if self._is_terminal else line
 
 
