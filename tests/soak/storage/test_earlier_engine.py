@@ -22,6 +22,9 @@ PROGRAM = Path(__file__).with_name("random_program.py")
 EXTRACTED_PATHS = ("kafkalite", "tests/__init__.py", "tests/kit/__init__.py", "tests/kit/manual_clock.py")
 OPERATIONS = 600
 EXCERPT_LENGTH = 200
+EARLIER_REMEDY = "there are none: omit it, or read the key with get() in a transaction, whose commit checks it"
+CURRENT_REMEDY = "there are none: pass key="
+"""The earlier `append_many` has no `key`, so one of its errors has another remedy."""
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("history")]
 
@@ -51,7 +54,7 @@ class Program(NamedTuple):
         done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
 
-        imported_sources, *outcomes = done.stdout.splitlines()
+        imported_sources, *outcomes = done.stdout.replace(EARLIER_REMEDY, CURRENT_REMEDY).splitlines()
         assert Path(imported_sources) == sources
         return outcomes
 

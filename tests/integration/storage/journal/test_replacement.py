@@ -133,9 +133,9 @@ def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: 
     old = make(tmp_path / "s.db", b"first", is_directory=is_directory)
     kept = kept_place(old)
     count = 0
-    with python(APPEND, old.path, "40") as writer:
-        writer.wait_for("ready")
-        while writer.is_running():
+    with python(APPEND, old.path, "40") as appender:
+        appender.wait_for("ready")
+        while appender.is_running():
             with contextlib.suppress(StoreBusyError), sole_access.exclusive_access(old) as release:
                 with writer.new_store(old) as work:
                     writer.build(work, Salvage(old))
@@ -143,6 +143,6 @@ def test_a_writer_that_keeps_connecting_loses_nothing_to_replacements(tmp_path: 
                 writer.remove(kept)
                 count += 1
             time.sleep(0.01)  # locks are polled, and not fair
-        writer.wait_for("done")
+        appender.wait_for("done")
     assert count
     assert read(old.path) == [b"first", *(b"%d" % number for number in range(40))]
