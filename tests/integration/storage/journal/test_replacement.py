@@ -12,7 +12,7 @@ import pytest
 from kafkalite.cli.journal_walk import open_journal
 from kafkalite.errors import StoreBusyError, StoreFailedError
 from kafkalite.storage.journal import replacement
-from kafkalite.storage.repair import sole_access
+from kafkalite.storage.repair import sole_access, writer
 from kafkalite.storage.repair.salvage import Salvage
 from kafkalite.system import disk
 from tests.kit.ledger import LEDGER
