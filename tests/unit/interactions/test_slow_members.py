@@ -212,7 +212,7 @@ def test_over_a_connection_the_limit_is_a_day_and_exceeding_it_raises(
         assert stored_rebalance_timeouts(store) == [24 * 3_600_000]
 
         member: Any = group._session.member
-        member._on_poll_interval_exceeded()
+        member._fetcher._on_poll_interval_exceeded()
 
         with pytest.raises(FencedMemberError, match="86400000 ms"):
             group.poll(timeout=60)
