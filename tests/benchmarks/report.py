@@ -7,6 +7,7 @@ number is a cost, and every ratio is kafkalite's cost divided by the peer's.
 import argparse
 import os
 import platform
+import re
 import sys
 import time
 from collections.abc import Iterable, Sequence
@@ -53,6 +54,13 @@ def describe_file_system(directory: Path) -> str:
     return "ext4 with a journal" if has_journal else "ext4 without a journal"
 
 
+def describe_processors() -> str:
+    """Return the number of processors, with their model where Linux names it."""
+    cpu_info = Path("/proc/cpuinfo")
+    model = re.search(r"^model name\s*: (.+)", cpu_info.read_text(), re.MULTILINE) if cpu_info.exists() else None
+    return f"{os.cpu_count()} processors ({model[1] if model else platform.machine()})"
+
+
 class Conditions:
     """Where a benchmark runs. Create it before measuring, because the benchmark itself raises the load."""
 
@@ -64,7 +72,7 @@ class Conditions:
         """Return a sentence with the date, the machine, the file system and the versions."""
         versions = ", ".join([f"kafkalite {kafkalite.__version__}", *peer_versions])
         return (
-            f"Measured on {time.strftime('%Y-%m-%d')}: {os.cpu_count()} processors, load {self.load:.1f} at the start, "
+            f"Measured on {time.strftime('%Y-%m-%d')}: {describe_processors()}, load {self.load:.1f} at the start, "
             f"{self.file_system}, Python {platform.python_version()}; {versions}."
         )
 
