@@ -49,7 +49,7 @@ class Lease:
         self._tables: list[TopicTable] = []
         self.connection = self._database.cursor()
         self.cursor = self._database.cursor()
-        self.interruptible = Interruptible(self.connection, self.cursor)
+        self.interruptible = Interruptible(self._database, self.connection, self.cursor)
         self._worked_seconds = 0.0
         self._loan = _Loan(self._database, self._views, weakref.ref(self))
         if is_reusable:
@@ -126,7 +126,7 @@ def _take_idle() -> duckdb.DuckDBPyConnection | None:
 
 
 def _leak_databases() -> None:
-    """Keep the parent's databases alive in a forked child: closing one would wait for threads that do not exist."""
+    """Keep the parent's idle databases alive in a forked child, as `Interruptible` does with those in use."""
     for loan in _kept:
         lifecycle.keep_forever(loan.database)
     _kept.clear()

@@ -351,6 +351,7 @@ EXCEPTIONS: Final[Mapping[tuple[str, str], str]] = {
     ("mirror.mirror", "api.topic"): "hides its progress from interceptors",
     ("sql.plan", "api.topic"): "a streaming query is a follower, which does not fail for unstored sends",
     ("sql.stored", "api.enclosing"): "a query's lookups do not go through a task's transaction",
+    ("sql.database", "system.lifecycle"): "a forked child must not close the databases of its parent",
     ("sql.lease", "system.lifecycle"): "a forked child forgets the databases of its parent",
     ("sql.lease", "system.clock"): "whether a database is reused depends on time, which tests control",
     ("tasks.topics", "api.topic"): "hides the records of tasks from interceptors, and its reads from transactions",

@@ -26,12 +26,46 @@ assert os.wait()[1] == 0
 total()
 """
 
+HOLDER = """
+import os, signal, sys, kafkalite
 
-@pytest.mark.full
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+store = kafkalite.connect(sys.argv[1])
+store.topic("numbers", value=kafkalite.JSON).append_many({"x": x} for x in range(30_000))
+query, read_count = sys.argv[2], int(sys.argv[3])
+result = store.sql(query)
+rows = [next(result) for _ in range(read_count)]
+
+for child_queries in (False, True) * 3:
+    if os.fork() == 0:
+        signal.alarm(30)
+        if child_queries:
+            with kafkalite.connect(sys.argv[1]) as own_store:
+                assert list(own_store.sql("SELECT count(*) FROM numbers")) == [(30_000,)]
+        sys.exit(0)
+    assert os.wait()[1] == 0
+"""
+
+pytestmark = [pytest.mark.full, pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")]
+
+
 def test_parent_and_child_query_and_exit(tmp_path):
     command = [sys.executable, "-W", "ignore", "-c", PROGRAM, tmp_path / "shop.klite"]
 
     output = subprocess.check_output(command, text=True, timeout=60)
 
     assert output.split() == ["1000000", "2000000", "3000000", "4000000", "5000000"]
+
+
+@pytest.mark.parametrize(
+    ("query", "read_count"),
+    [
+        ("SELECT x FROM numbers", 1),
+        ("SELECT x FROM numbers", 30_000),
+        ("EXPLAIN SELECT x FROM numbers", 1),
+        ("SELECT x FROM numbers EMIT CHANGES", 1),
+    ],
+)
+def test_a_child_exits_while_its_parent_holds_a_result(tmp_path, query, read_count):
+    command = [sys.executable, "-W", "ignore", "-c", HOLDER, tmp_path / "shop.klite", query, str(read_count)]
+
+    assert subprocess.run(command, timeout=100, check=False).returncode == 0
