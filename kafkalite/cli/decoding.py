@@ -23,7 +23,7 @@ _ASKS_FOR_BYTES: Final = {"key": r"%K|%k\{(hex|base64|int)", "value": r"%V|%v\{(
 def stored_key(topic: kafkalite.Topic[Any, Any], text: str) -> bytes:
     """Return the key that `--key` names. Raises `SerializationError`."""
     key_format, _ = topic.formats
-    return recorded.from_text(topic.name, "key", key_format, text.encode())
+    return recorded.from_text(topic.name, "key", key_format, text.encode(errors="surrogateescape"))
 
 
 def readable(format_name: str, data: bytes | None) -> bytes | None:

@@ -88,7 +88,7 @@ def _literal(token: re.Match[str]) -> bytes:
         return bytes.fromhex(token["hex"])
     if token["slash"]:
         return _SLASHES[token["slash"]]
-    return (token["escape"] or token["text"]).encode()
+    return (token["escape"] or token["text"]).encode(errors="surrogateescape")
 
 
 # Printing

@@ -159,7 +159,7 @@ def _key_in(opened: kafkalite.Store, topic: str, key: str | None, *, is_raw: boo
     """Return --key as a topic stores it."""
     if key is None:
         return None
-    return key.encode() if is_raw else stored_key(get_topic(opened, topic), key)
+    return key.encode(errors="surrogateescape") if is_raw else stored_key(get_topic(opened, topic), key)
 
 
 def _delivering(

@@ -124,7 +124,7 @@ def produce(
     """
     try:
         syntax = _syntax(template, key_delimiter, is_json=is_json)
-        common_key = None if key is None else key.encode()
+        common_key = None if key is None else key.encode(errors="surrogateescape")
         common = Line(key=common_key, headers=tuple(map(header, headers)))
         delay_seconds = None if delay is None else duration_ms(delay) / 1000
     except ValueError as error:

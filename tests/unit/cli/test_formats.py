@@ -89,3 +89,11 @@ def test_a_repartition_and_a_backup_keep_the_formats(run: Run, cents: Path, tmp_
     run("backup", cents, tmp_path / "copy.klite")
 
     assert run("consume", tmp_path / "copy.klite", "cents", "--key", "7").stdout == "4711\n"
+
+
+def test_a_key_in_an_argument_may_be_any_bytes(run, path):
+    argument = b"\xff\xfe".decode(errors="surrogateescape")  # as Python decodes a command line
+    run("produce", path, "t", "--create", "--key", argument, input="found\n")
+    run("produce", path, "t", "--key", "other", input="not found\n")
+
+    assert run("consume", path, "t", "--key", argument, "-f", r"%k{hex} %v\n").stdout == "fffe found\n"
