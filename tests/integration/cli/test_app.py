@@ -10,5 +10,5 @@ def test_command_is_imported_when_it_is_used() -> None:
         "print(sorted(name for name in sys.modules if name.startswith('kafkalite.cli.')), file=sys.stderr)"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
-    names = ("app", "command", "commands", "commands.completion")
+    names = ("app", "command", "commands", "commands.completion", "output")
     assert done.stderr == f"{[f'kafkalite.cli.{name}' for name in names]}\n"
