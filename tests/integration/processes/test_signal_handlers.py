@@ -204,6 +204,8 @@ WAITS: dict[str, Callable[[Store, contextlib.ExitStack], tuple[Any, Callable[[],
     ),
     "share": lambda store, stack: (group := stack.enter_context(store.share_group("g", ["t"])), iter(group).__next__),
 }
+REMOTE_WAITS = {"read": "_fetch", "group": "fetch", "poll": "fetch", "share": "wait"}
+"""The function in which each call waits over kafka://."""
 
 
 @pytest.mark.parametrize("closes", ["store", "itself", "unrelated"])
@@ -218,7 +220,7 @@ def test_close_wakes_a_call_that_waits_for_records(
         handle({"store": store, "itself": owner, "unrelated": producer}[closes].close)
         if closes == "unrelated":
             producer.send("t", b"flushed by close")
-        interrupt_in(("wait" if wait == "share" else "_fetch") if isinstance(target, str) else "sleep")
+        interrupt_in(REMOTE_WAITS[wait] if isinstance(target, str) else "sleep")
         if closes == "unrelated":
             assert take().value == b"flushed by close"
         else:
