@@ -6,6 +6,7 @@ The library does not need click and rich; the extra `cli` installs them.
 import atexit
 import gc
 import sys
+from importlib.util import find_spec
 from typing import Final
 
 from kafkalite.errors import UnsupportedError
@@ -37,6 +38,9 @@ def main() -> None:
     try:
         with Extra("the command line", "cli", "click", "rich-click", "rich"):
             from kafkalite.cli import cli  # noqa: PLC0415  (it needs the extra)
+
+            if find_spec("rich") is None:  # It is imported only later, and not at all in a pipe.
+                raise ModuleNotFoundError("No module named 'rich'", name="rich")
     except UnsupportedError as error:
         failed_module = str(getattr(error.__cause__, "name", ""))
         if failed_module.startswith("kafkalite."):
