@@ -179,6 +179,7 @@ COSTLIEST: Final = {
         }
     ),
     "Share": Row("renewed_ids", lambda n: f"member-{n}", {"action": 3}),
+    "Release": Row("needed", lambda n: {"api_key": n % 2**15, "version": 2**15 - 1}, {"release": LONG}),
 }
 BY_NAME: Final = {APIS[key].request.__name__.removesuffix("Request"): APIS[key] for key in ENDPOINTS}
 

@@ -101,7 +101,7 @@ def test_a_migration_without_permission_names_the_directory(tmp_path, layout, mo
 
     monkeypatch.setattr(writer.Builder, "__init__", deny)
 
-    with pytest.raises(StorePermissionError, match=f"permission to write to it and to {re.escape(str(path.parent))}"):
+    with pytest.raises(StorePermissionError, match=f"migrated.* {re.escape(str(path.parent))}:"):
         kafkalite.connect(path)
 
 
