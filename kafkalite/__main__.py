@@ -15,16 +15,6 @@ from kafkalite.runtime.log import traceback_text
 from kafkalite.system import descriptors, init_process, streams
 
 COMMANDS_WITH_USER_CODE: Final = frozenset({"tasks", "work"})
-UNUSED_PACKAGES: Final = frozenset({"numpy", "pandas"})
-"""pyarrow imports these if they are installed, which takes a third of a short query's time. No command needs them."""
-
-
-class _UnusedPackageFinder:
-    """Makes `UNUSED_PACKAGES` look as if they were not installed."""
-
-    def find_spec(self, name: str, _path: object, _target: object = None, /) -> None:
-        if name in UNUSED_PACKAGES:
-            raise ModuleNotFoundError(f"No module named {name!r}", name=name)
 
 
 @init_process.terminable()
@@ -33,7 +23,6 @@ def main() -> None:
     if COMMANDS_WITH_USER_CODE.isdisjoint(sys.argv):
         # The collections at exit take a sixth of a short command's time, and only a user's objects may need them.
         atexit.register(gc.freeze)
-        sys.meta_path.insert(0, _UnusedPackageFinder())
 
     try:
         with Extra("the command line", "cli", "click", "rich-click", "rich"):

@@ -106,19 +106,6 @@ def test_command_imports_what_it_uses(arguments: str, unused: set[str]) -> None:
     assert reported_modules() & unused == set()
 
 
-def test_tables_are_read_and_queried_without_pandas_and_numpy() -> None:
-    pytest.importorskip("duckdb")
-    Path("items.csv").write_text("name,price\ntea,2.5\n")
-    Path("query.sql").write_text("SELECT name, price FROM items WHERE price > 2")
-
-    run(REPORT_AT_EXIT + COMMAND_LINE, "produce shop.klite items items.csv --create")
-    assert reported_modules() & {"numpy", "pandas"} == set()
-
-    output = run(f"{REPORT_AT_EXIT}sys.stdin = open('query.sql')\n{COMMAND_LINE}", "sql shop.klite --csv")
-    assert output == "name,price\ntea,2.5\n"
-    assert reported_modules() & {"numpy", "pandas"} == set()
-
-
 def test_completing_the_name_of_a_command_imports_no_command() -> None:
     request = {"_KAFKALITE_COMPLETE": "zsh_complete", "COMP_WORDS": "kafkalite cons", "COMP_CWORD": "1"}
 
