@@ -5,7 +5,6 @@ The server enforces the limits on a client's batches, and kafkalite's client spl
 
 from collections.abc import Iterable, Sequence
 from itertools import chain
-from operator import itemgetter
 from typing import Final
 
 from kafkalite.errors import RecordTooLargeError
@@ -71,14 +70,9 @@ def total_size(
     headers: Sequence[Sequence[tuple[str, bytes | None]]],
     header_overhead: int = MIN_HEADER_SIZE,
 ) -> int:
-    """Return the sum of `record_size` over columns, without running Python code for each record."""
-    size = _total_length(keys) + _total_length(values)
-    if any(headers):
-        pairs = list(chain.from_iterable(headers))
-        names = "".join(map(itemgetter(0), pairs))
-        size += header_overhead * len(pairs) + len(names.encode(errors="replace"))
-        size += _total_length(map(itemgetter(1), pairs))
-    return size
+    """Return the sum of `record_size` over columns."""
+    header_bytes = record_size(None, None, chain.from_iterable(headers), header_overhead)
+    return _total_length(keys) + _total_length(values) + header_bytes
 
 
 def _total_length(column: Iterable[bytes | None]) -> int:

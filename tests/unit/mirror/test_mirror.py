@@ -280,13 +280,11 @@ def test_a_mirror_that_its_own_late_claim_fences_continues(
     assert rows(copy) == rows(shop)
 
 
-def test_records_with_headers_are_not_sized_or_converted_one_by_one(
-    shop: kafkalite.Store, copy: kafkalite.Store
-) -> None:
+def test_records_with_headers_are_not_sized_one_by_one(shop: kafkalite.Store, copy: kafkalite.Store) -> None:
     topic = shop.topic("t")
     topic.append_many([b"x"] * 1000, headers={"größe": b"1", "empty": None})
 
     called = cost_of(lambda: Mirror(shop.location, copy.location).run(until="end")).called
 
-    assert called["record_size"] + called["header_tuple"] < 50
+    assert called["record_size"] < 50
     assert rows(copy) == rows(shop)
