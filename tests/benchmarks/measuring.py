@@ -28,12 +28,12 @@ def in_turns(measure: Callable[[type[Peer], Path, Any], object]) -> Any:
     """An experiment that measures one peer after the other. It passes its `effort` on to `measure`."""
 
     def measure_all(peers: Sequence[type[Peer]], directory: Path | None, effort: object) -> Mapping[type[Peer], Any]:
-        figures = {}
+        metrics = {}
         for peer in random.sample(peers, len(peers)):
             with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=directory) as place:
                 gc.collect()
-                figures[peer] = measure(peer, Path(place), effort)
-        return figures
+                metrics[peer] = measure(peer, Path(place), effort)
+        return metrics
 
     return measure_all
 

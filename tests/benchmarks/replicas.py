@@ -217,21 +217,21 @@ def measure(system: System, directory: Path, records: int, kills: int) -> dict[R
             {"bootstrap.servers": servers.bootstrap, "acks": "all", "linger.ms": 0, "log_level": 0, **ASKING_OFTEN}
         )
         append(producer)
-        figures = {START: (time.perf_counter() - begin) * 1000}
+        metrics = {START: (time.perf_counter() - begin) * 1000}
 
         leader_in_sync(producer, len(commands))
         produce(servers.bootstrap, TOPIC, records)  # Java compiles what has run often: measured is what comes then
         acknowledge(servers.bootstrap, TOPIC)
 
         singles = acknowledge(servers.bootstrap, TOPIC)
-        figures |= {MEDIAN: statistics.median(singles), SLOWEST: percentile(singles, 0.99)}
-        figures[RECORDS] = produce(servers.bootstrap, TOPIC, records)
-        figures[BYTES] = produce(servers.bootstrap, TOPIC, records // 10, LARGE) * len(LARGE) / 1e6
-        figures[MEMORY] = servers.memory_mb()
+        metrics |= {MEDIAN: statistics.median(singles), SLOWEST: percentile(singles, 0.99)}
+        metrics[RECORDS] = produce(servers.bootstrap, TOPIC, records)
+        metrics[BYTES] = produce(servers.bootstrap, TOPIC, records // 10, LARGE) * len(LARGE) / 1e6
+        metrics[MEMORY] = servers.memory_mb()
 
         if len(commands) > 1:
-            figures[OUTAGE] = statistics.median(outage(servers, producer, len(commands)) for _ in range(kills))
-    return figures
+            metrics[OUTAGE] = statistics.median(outage(servers, producer, len(commands)) for _ in range(kills))
+    return metrics
 
 
 def outage(servers: Servers, producer: Producer, replicas: int) -> float:
@@ -287,12 +287,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with tempfile.TemporaryDirectory(prefix="kafkalite-jars-") as jars:
         os.environ.setdefault(VARIABLE, jars)
         for _ in range(options.rounds):
-            figures = {}
+            metrics = {}
             for system in SYSTEMS:
                 sys.stderr.write(f"{system.name} ...\n")
                 with tempfile.TemporaryDirectory(prefix="kafkalite-benchmark-", dir=options.directory) as directory:
-                    figures[system] = measure(system, Path(directory).resolve(), options.records, options.kills)
-            outcome.rounds.append(figures)
+                    metrics[system] = measure(system, Path(directory).resolve(), options.records, options.kills)
+            outcome.rounds.append(metrics)
 
     report.show(outcome)
     return 0

@@ -56,7 +56,7 @@ def suite(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.
 
 
 def run(suite: pytest.Pytester, *arguments: str) -> pytest.RunResult:
-    """Run it without letting its figures into ours, which stand in the same ledger while it runs in this process."""
+    """Run it without letting its metrics into ours, which stand in the same ledger while it runs in this process."""
     with LEDGER.isolated():
         return suite.runpytest_inprocess("-p", "no:cacheprovider", *arguments)
 

@@ -107,8 +107,8 @@ class Arena:
         for worker in self.workers:
             worker.wait()
         proof = self.prove(is_quiet=True).result(PROOF_PATIENCE_S)
-        figures = self._fork(finish, self.path, self.notes).result(PROOF_PATIENCE_S)
-        print(f"{self.path.name}: {proof}; {figures}; {dict(self.done)}; longest {self.longest:.1f} s")
+        metrics = self._fork(finish, self.path, self.notes).result(PROOF_PATIENCE_S)
+        print(f"{self.path.name}: {proof}; {metrics}; {dict(self.done)}; longest {self.longest:.1f} s")
         raw = [text for file in self.notes.glob("raw-*") if (text := file.read_text())]
         assert not raw, "\n".join(raw)
 
