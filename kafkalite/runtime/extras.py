@@ -79,10 +79,11 @@ class Extra:
         if not isinstance(cause, ImportError):
             return
 
-        # kafkalite is not on PyPI, so the suggested command installs from a checkout or a file.
+        # kafkalite is not on PyPI, so the suggested command installs from a checkout, a file or a URL.
         failure = self._make_error(
             f"{self._feature} requires the '{self._extra}' extra ({cause}): run pip install '.[{self._extra}]' in your "
-            f"kafkalite checkout, or pip install 'WHEEL_FILE[{self._extra}]' if you installed a wheel"
+            f"kafkalite checkout, or pip install 'WHEEL_FILE[{self._extra}]' if you installed a wheel, or add the "
+            "extra to the Git requirement that you installed"
         )
         if isinstance(failure, ImportError):
             failure.name = cause.name

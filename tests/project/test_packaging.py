@@ -27,7 +27,9 @@ TEXT = {"", ".cfg", ".ini", ".json", ".md", ".py", ".sh", ".toml", ".txt", ".yam
 NOT_SOURCE = re.compile(r"\.(?!ci$|github$|gitignore$).*|build|dist|site|.*\.egg-info|__pycache__")
 MACHINE_PATH = re.compile(r"(?<![\w.$}<-])/(home|root|Users|work|tmp/venv)/\w")
 EXTRAS = set(tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"])
-INSTALL_BY_NAME = re.compile(r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout)""")
+INSTALL_BY_NAME = re.compile(
+    r"""\b(?:pip[3x]? install|uv add) (?:[^`&|;#\n]* )?['"]?kafkalite(?![\w/-]| checkout|\[[\w,]+\] @ git\+)"""
+)
 INSTALL_BY_PATH = re.compile(r"pip install [^\n]*?(?:'\.|/kafkalite|\.tar\.gz)\[([\w,]+)\]")
 SDIST_CONTENTS = {
     ".gitattributes",
@@ -69,6 +71,7 @@ def test_no_text_installs_kafkalite_by_name() -> None:
         ("uv add kafkalite==0.1.0", True),
         ("pip install '.[cli]' && kafkalite --help", False),
         ("pip install '../kafkalite[sql]'", False),
+        ("pip install 'kafkalite[sql] @ git+file:///kafkalite'", False),
     ],
 )
 def test_installing_by_name_is_detected(command: str, is_by_name: bool) -> None:
