@@ -189,7 +189,8 @@ def convert() -> None:
 
 @pytest.mark.needs("systemd-analyze")
 def test_the_unit_for_tasks_is_valid_and_lets_a_subprocess_finish(tmp_path: Path) -> None:
-    files = {block.title: block.text for block in blocks((DOCS / "how-to" / "tasks.md").read_text())}
+    pages = [(DOCS / "how-to" / name).read_text() for name in ("deployment.md", "tasks.md")]
+    files = {block.title: block.text for page in pages for block in blocks(page)}
     text = files["shop-tasks.service"].replace("/srv/shop/.venv/bin/kafkalite", f"{sys.executable} -m kafkalite")
     (tmp_path / "shop-tasks.service").write_text(text)
     (tmp_path / "shop.py").write_text(files["shop.py"] + TASK_WITH_SUBPROCESS)
