@@ -56,6 +56,14 @@ def ours() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("kafkalite-aio")]
 
 
+def assert_few_threads(limit: int) -> None:
+    """Readers add a pool of four to the `limit`, but only if they happen to find the index in use by another thread."""
+    names = ours()
+    reader_count = sum(name.startswith("kafkalite-aio-reads") for name in names)
+    assert reader_count <= 4
+    assert len(names) - reader_count <= limit
+
+
 def sockets(store: aio.Store) -> list[str]:
     """The sockets of those who wait for this store."""
     return [path.name for path in run_directory(store).glob("*.wake")]

@@ -20,7 +20,7 @@ from kafkalite.system.member_file import HEARTBEAT
 from kafkalite.system.wakeup import Interest
 from tests.kit.internals import membership
 from tests.kit.manual_clock import until
-from tests.unit.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns
+from tests.unit.aio.kit import PATIENCE, assert_few_threads, in_loop, sockets, soon, turns
 
 ZERO = TopicPartition("t", 0)
 
@@ -139,7 +139,7 @@ async def test_a_member_that_waits_is_woken_and_costs_no_thread(path: Path) -> N
             await topic.append(number, partition=number % 4)
             await turns(number % 3)
         await soon(lambda: len(set(seen)) == 40)
-        assert len(ours()) <= 4
+        assert_few_threads(4)
         for group in groups:
             group.stop()
         await asyncio.gather(*workers)

@@ -25,7 +25,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.system import wakeup
-from tests.unit.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
+from tests.unit.aio.kit import PATIENCE, assert_few_threads, in_loop, sockets, soon, turns, values
 from tests.unit.storage.kit import held_by_thread
 
 
@@ -194,7 +194,7 @@ async def test_followers_get_each_record_as_it_is_committed_and_share_a_socket(p
         await asyncio.gather(*followers)
         assert seen == [[b"%d" % number for number in range(10)]] * 20
         assert sockets(store) == []
-        assert len(ours()) <= 4
+        assert_few_threads(4)
 
 
 @in_loop

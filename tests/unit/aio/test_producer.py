@@ -25,7 +25,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system import disk
 from tests.kit.stored import as_another_process
-from tests.unit.aio.kit import held, in_loop, ours, soon, turns, values
+from tests.unit.aio.kit import assert_few_threads, held, in_loop, soon, turns, values
 from tests.unit.storage.kit import held_by_thread
 
 AN_HOUR = 3_600_000
@@ -163,7 +163,7 @@ async def test_waiting_tasks_use_no_threads(path: Path) -> None:
         follow = [asyncio.create_task(anext(topic.read(until=None))) for _ in range(100)]  # type: ignore[arg-type]
         await asyncio.gather(*work)
         await asyncio.gather(*follow)
-        assert len(ours()) <= 5  # the pool for commits, and one thread in which the appends wait for the sends
+        assert_few_threads(5)  # the pool for commits, and one thread in which the appends wait for the sends
 
 
 # The event loop keeps running

@@ -23,7 +23,7 @@ from kafkalite.errors import (
 )
 from kafkalite.system import wakeup
 from kafkalite.system.loop.waiting import LogWatcher
-from tests.unit.aio.kit import PATIENCE, in_loop, ours, sockets, soon, turns, values
+from tests.unit.aio.kit import PATIENCE, assert_few_threads, in_loop, sockets, soon, turns, values
 
 ZERO = TopicPartition("jobs", 0)
 
@@ -106,7 +106,7 @@ async def test_waiting_member_is_woken_without_polling_or_a_thread(path: Path) -
                 await jobs.append(number)
                 await soon(lambda number=number: len(seen) > number)  # type: ignore[misc]
             await soon(lambda: len(sockets(store)) == 1)
-            assert len(ours()) <= 4
+            assert_few_threads(4)
             for group in groups:
                 group.stop()
             await asyncio.gather(*workers)

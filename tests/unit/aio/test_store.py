@@ -22,7 +22,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.system import disk
-from tests.unit.aio.kit import held, in_loop, ours, sockets, soon, turns, values
+from tests.unit.aio.kit import assert_few_threads, held, in_loop, ours, sockets, soon, turns, values
 from tests.unit.storage.kit import held_by_thread
 
 
@@ -93,7 +93,7 @@ async def test_many_tasks_that_get_one_topic_make_it_once(path: Path) -> None:
         topics = await asyncio.gather(*(store.topic("t", partitions=2) for _ in range(30)))
         await asyncio.gather(*(topic.append(b"1") for topic in topics))
         assert len(await values(topics[0])) == 30
-        assert len(ours()) <= 4
+        assert_few_threads(4)
 
 
 @in_loop
