@@ -183,11 +183,11 @@ def native_records(data: bytes, count: int) -> Iterator[tuple[Any, ...]]:
         yield *rest, tuple((name, content) for name, content in pairs or ())
 
 
-def records(batch: bytes) -> Iterator[tuple[Any, ...]]:
+def records(batch: bytes, max_unstated_size: int = 0) -> Iterator[tuple[Any, ...]]:
     base_offset, magic, attributes, base_time, max_time, count = struct.unpack_from(">q8xb4xh4xqq14xi", batch)
     if attributes & CONTROL:
         return
-    data = zstandard.decompress(batch[61:]) if attributes & 7 == ZSTD else batch[61:]
+    data = zstandard.decompress(batch[61:], max_unstated_size) if attributes & 7 == ZSTD else batch[61:]
     for offset_delta, time_delta, *rest in (native_records if magic == NATIVE else kafka_records)(data, count):
         yield base_offset + offset_delta, max_time if attributes & LOG_APPEND_TIME else base_time + time_delta, *rest
 

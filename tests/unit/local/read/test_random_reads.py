@@ -103,7 +103,8 @@ def test_a_hostile_batch_is_refused_or_decoded_correctly(seed: int) -> None:
             continue  # The independent reader skips these.
 
         valid_count += 1
-        expected = list(independent_reader.records(data))
+        # Damage can remove the content size from a zstd frame, and leave its records intact.
+        expected = list(independent_reader.records(data, max_unstated_size=1 << 24))
         assert list(zip(*columns, strict=True)) == expected
         assert batch.records_at(data, [offset])[1] == [row for row in expected if row[hostile_kit.OFFSET] == offset]
         assert list(zip(*run, strict=True))[1:] == (expected if joined_count else [])
