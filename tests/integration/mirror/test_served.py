@@ -146,7 +146,7 @@ def test_unusual_records_are_copied_into_and_out_of_a_served_store(open_store: O
         assert Mirror(shop.path, url, ["large"]).run(until="end").lag == 0  # it creates this one
         assert Mirror(shop.path, url, sync_settings=True).run(until="end").lag == 0
         assert hub.topic("t").settings["cleanup_policy"] == "compact"
-    OpenTransaction(hub, "small")
+    OpenTransaction(hub, "large")
     with kafkalite.serve(hub, port=0) as server:
         assert Mirror(f"kafka://{server.bootstrap}", copy.path).run(until="end").lag == 1
     assert rows(shop) == rows(hub) == rows(copy)
