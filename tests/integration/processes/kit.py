@@ -4,6 +4,7 @@ import shutil
 import signal
 from pathlib import Path
 
+from kafkalite.api.groups.acquisitions import Acquisitions
 from kafkalite.storage.cleaner.scheduler import CleanerScheduler
 from kafkalite.system import background
 from tests.kit.forks import Forked
@@ -12,7 +13,10 @@ from tests.kit.forks import Forked
 def keep_at_once() -> None:
     """Let the background thread do what it is asked for in the thread that asks: the same steps in every run."""
     background.after = lambda seconds, task: task()
-    CleanerScheduler._check_after = lambda *_: None  # type: ignore[method-assign]  # a timer would never end
+
+    # These timers restart themselves, so they would never end.
+    CleanerScheduler._check_after = lambda *_: None  # type: ignore[method-assign]
+    Acquisitions._schedule_renewal = lambda *_: None
 
 
 def note_beside(acks: Path) -> Path:
