@@ -204,7 +204,7 @@ class Bucket:
             return self._store_access()
         # A restore has no store to ask. Every uploader writes this object first.
         first_object = root / CONDITIONAL
-        return disk.access_of(first_object if first_object.exists() else root)
+        return disk.access_of(first_object if disk.exists(first_object) else root)
 
     def check_conditional_writes(self) -> None:
         """Raise `ConfigError` unless the server keeps an object that `create` must keep. One success is enough."""

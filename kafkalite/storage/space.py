@@ -245,7 +245,7 @@ class Space:
 
     def release_for_era(self, size: int) -> None:
         """Release the reserve for the first segment of an era, if necessary. Not even a deletion can do without it."""
-        if self.room(Priority.APPEND) < size and self._locate().reserve.exists():
+        if self.room(Priority.APPEND) < size and disk.exists(self._locate().reserve):
             self.release(size)
 
     def _release_for_index(self) -> bool:
@@ -264,7 +264,7 @@ class Space:
 
     def _ensure_reserve(self) -> None:
         """Create the reserve's file, if there is room for it. A small store has none yet."""
-        if not self._locate().reserve.exists():
+        if not disk.exists(self._locate().reserve):
             with contextlib.suppress(StoreFullError):
                 self.admit(Priority.APPEND)
 
@@ -371,4 +371,4 @@ def release_for_opening(place: Place, *, needs_rebuild: bool) -> None:
 
 def is_reserve_in_use(place: Place) -> bool:
     """Return whether a part of the reserve was released, and has not been restored."""
-    return place.reserve.exists() and disk.path_size(place.reserve) < RESERVE_BYTES
+    return disk.exists(place.reserve) and disk.path_size(place.reserve) < RESERVE_BYTES

@@ -86,7 +86,7 @@ def _disk_space(path: Path) -> tuple[int | None, int | None]:
     """Return the available bytes and the size of a store's file system; None for both if they are unknown."""
     try:
         # A store's directory may be a mount point, so its parent may be on another file system.
-        directory = path if path.is_dir() else path.parent
+        directory = path if disk.is_dir(path) else path.parent
         return disk.free_bytes(directory), disk.total_bytes(directory)
     except OSError:
         interrupts.reraise()

@@ -87,6 +87,14 @@ def test_finalizers_leave_all_work_to_the_background_thread() -> None:
     assert calls - {"getattr", "hasattr"} == {"lifecycle.leaked"}
 
 
+def test_paths_are_examined_without_dropping_an_alarm() -> None:
+    """`Path`'s methods drop every `OSError`, so a store's code calls the functions of the same names in `disk`."""
+    packages = ("api/", "backup/", "network/replication/", "storage/", "system/disk.py")
+    method_call = re.compile(r"\.(exists|is_dir|is_file|is_symlink)\(\)")
+
+    assert [name for name, source in SOURCES.items() if name.startswith(packages) and method_call.search(source)] == []
+
+
 def test_the_tests_of_the_library_start_no_server() -> None:
     """The sample of the next test would miss it: `kafkalite.serve` imports the server when it is used."""
     modules = (path for name in LIBRARY_TESTS for path in (ROOT / "tests" / "unit" / name).rglob("*.py"))

@@ -22,7 +22,7 @@ def replacing(path: str | os.PathLike[str], store_access: FileAccess | None) -> 
     It is no more readable than a store with `store_access`, or than the file that it replaces.
     """
     target = disk.real_path(Path(path))
-    if target.exists() and not target.is_file():
+    if disk.exists(target) and not disk.is_file(target):
         # The rename would replace a device such as /dev/null.
         raise OSError(errno.EINVAL, "Not a regular file", os.fspath(path))
 
@@ -50,12 +50,12 @@ def _create(temporary: Path, target: Path, store_access: FileAccess | None) -> B
 
     if store_access is None or permissions.is_readable_by_all(store_access):
         file = temporary.open("xb")
-        if target.exists():
+        if disk.exists(target):
             temporary.chmod(target.stat().st_mode)
         return file
 
     mode = store_access.mode
-    if target.exists():
+    if disk.exists(target):
         mode &= target.stat().st_mode
 
     # The file is private from the start, because a descriptor that another user has opened would outlive a `chmod`.

@@ -173,7 +173,7 @@ def receive(
 
     try:
         _unpack(connection, new)
-        if place.path.is_dir():  # Without a directory to take permissions from, the copy stays private.
+        if disk.is_dir(place.path):  # Without a directory to take permissions from, the copy stays private.
             leader_mode = plan.get("mode", READ_WRITE_BITS)
             permissions.apply_access(new, disk.access_of(place.path).limited_to_readers_of(leader_mode))
             resolve(new).correct_access(resolve(place.path).access().limited_to_readers_of(leader_mode))
@@ -214,7 +214,7 @@ def _replace(place: Place, new: Path, *, keeps_old: bool) -> None:
     path = place.path
     old = place.old_replica(is_damaged=keeps_old)
     disk.remove_files(old)
-    if path.exists():
+    if disk.exists(path):
         disk.rename(path, old)
     withdraw(old)
 

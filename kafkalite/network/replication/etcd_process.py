@@ -98,17 +98,17 @@ class EtcdProcess:
     @property
     def has_data(self) -> bool:
         """Whether this host may have been part of a working etcd cluster."""
-        return (self._finds_data() or self._is_foreign) and not self._founding.exists()
+        return (self._finds_data() or self._is_foreign) and not disk.exists(self._founding)
 
     def record_answer(self) -> None:
         """Record that a majority of etcd has answered. Call this before relying on the answer."""
-        if self._founding.exists():
+        if disk.exists(self._founding):
             disk.unlink(self._founding)
             disk.flush_directory(self._directory)
 
     def _finds_data(self) -> bool:
         """Return whether etcd has data. The directory alone proves nothing: it may be an empty mount point."""
-        return (self._directory / "data" / "member" / "wal").exists()
+        return disk.exists(self._directory / "data" / "member" / "wal")
 
     def _supervise(self) -> None:
         """Start etcd, and restart it whenever it exits unexpectedly."""

@@ -119,7 +119,7 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
     can read the secret.
     """
     path = Path(name)
-    if path.exists():
+    if disk.exists(path):
         raise ConfigError(f"{path} exists: copy it to the other hosts, or choose another name for the new secret")
     certificate = path.with_name(f"{path.stem}-certificate.pem")
     refuse_other_certificate(certificate)
@@ -159,10 +159,10 @@ def make_secret(name: str, hosts: Iterable[str], source: Secret | None = None) -
 
 def refuse_other_certificate(path: Path) -> None:
     """Raise `ConfigError` if a file that is about to be replaced has anything but the certificates of a secret."""
-    if path.is_symlink() or not path.exists():
+    if disk.is_symlink(path) or not disk.exists(path):
         return
 
-    if path.is_file():
+    if disk.is_file(path):
         text = path.read_text(encoding="ascii", errors="replace").strip("\0")  # A power failure may leave zeros.
         with contextlib.suppress(ValueError):
             decoded = [ssl.PEM_cert_to_DER_cert(certificate) for certificate in _CERTIFICATE.findall(text)]

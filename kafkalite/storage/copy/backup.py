@@ -134,7 +134,7 @@ def refuse_existing(place: Place, operation: str = "backup") -> None:
 
     Raises `StoreLocationError` if something else has the name of its index directory.
     """
-    if not place.path.exists():
+    if not disk.exists(place.path):
         index_directory.refuse_other_use(place)
         return
 
@@ -215,14 +215,14 @@ def _lock_staging(directory: Path, place: Place) -> int:
 
 def _refuse_foreign(directory: Path) -> None:
     """Refuse a directory with files but no lock file. A backup creates that file first, and removes it last."""
-    if directory.is_dir() and not _has_lock_file(directory) and any(directory.iterdir()):
+    if disk.is_dir(directory) and not _has_lock_file(directory) and any(directory.iterdir()):
         raise StoreExistsError(f"{directory} is needed for the backup, but contains other files: move it away")
 
 
 def _has_lock_file(directory: Path) -> bool:
     """Return whether a directory has a backup's lock file, which is always empty."""
     lock = directory / LOCK_NAME
-    return lock.is_file() and not disk.path_size(lock)
+    return disk.is_file(lock) and not disk.path_size(lock)
 
 
 def _remove(directory: Path) -> None:

@@ -170,7 +170,7 @@ def remove(place: Place) -> None:
         file = disk.OpenFile(disk.open_file(unfinished, write=True))
         disk.unlink(unfinished)
         disk.truncate(file.fd, 0)  # Unlinking alone frees nothing while `take` has the file open.
-    if place.checkpoint.exists():
+    if disk.exists(place.checkpoint):
         disk.unlink(place.checkpoint)
 
 

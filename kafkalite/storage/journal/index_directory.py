@@ -111,7 +111,7 @@ def _may_be_index_directory(directory: Path, place: Place) -> bool:
 
 
 def _is_store(path: Path) -> bool:
-    if path.is_dir():
+    if disk.is_dir(path):
         return disk.exists(path / SUPERBLOCK_NAME)
     with interrupts.suppress(OSError, KafkaliteError):
         return disk.read_file(path, len(superblock.MAGIC)) == superblock.MAGIC

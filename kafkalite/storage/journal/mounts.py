@@ -140,7 +140,7 @@ def _recorded_mounts(place: Place) -> list[_Mount]:
     """List the mount records. FUSE caches the result of looking up one name, but not a listing."""
     names = []
     with contextlib.suppress(FileNotFoundError, PermissionError):
-        if place.index_directory.is_dir():
+        if disk.is_dir(place.index_directory):
             names = [path.name for path in place.index_directory.iterdir()]
 
     matches = filter(None, map(MOUNT_RECORD_NAME.fullmatch, names))

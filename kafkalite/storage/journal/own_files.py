@@ -71,9 +71,9 @@ def move_other_entries(old_directory: Path, new_directory: Path) -> None:
 
 def is_index_directory(directory: Path, place: Place) -> bool:
     """Return whether a path is free, or has an index directory. Raises `PermissionError` if it cannot be read."""
-    if directory.is_symlink() or not disk.exists(directory):
+    if disk.is_symlink(directory) or not disk.exists(directory):
         return True
-    if not directory.is_dir():
+    if not disk.is_dir(directory):
         return False
     if _is_signed(directory):
         return True
@@ -85,7 +85,7 @@ def is_index_directory(directory: Path, place: Place) -> bool:
     if _is_lmdb(directory / place.index.name):
         # Other programs use LMDB too. An index precedes its store only in a backup, which has created `.gitignore`.
         ignore_file = directory / IGNORE_FILE_NAME
-        if disk.path_size(place.file) or (ignore_file.is_file() and _is_blank(ignore_file)):
+        if disk.path_size(place.file) or (disk.is_file(ignore_file) and _is_blank(ignore_file)):
             return True
     elif all(map(is_remnant, entries)):
         return True
@@ -111,12 +111,12 @@ def is_remnant(entry: Path) -> bool:
         return True
     if not _PLAIN_NAME.fullmatch(name) and name != IGNORE_FILE_NAME:
         return False
-    if entry.is_symlink():
+    if disk.is_symlink(entry):
         return True
 
-    if entry.is_dir():
+    if disk.is_dir(entry):
         # The first entry of `run/` is the directory for the files of group members.
-        return name == "run" and ((entry / member_file.DIRECTORY).is_dir() or all(map(_is_blank, _entries(entry))))
+        return name == "run" and (disk.is_dir(entry / member_file.DIRECTORY) or all(map(_is_blank, _entries(entry))))
     if name == IGNORE_FILE_NAME:
         return SIGNATURE.startswith(_head(entry, len(SIGNATURE)).rstrip(b"\0"))
     return _head(entry, len(superblock.MAGIC)) == superblock.MAGIC or is_index_file(entry)
@@ -135,18 +135,18 @@ def is_copy(path: Path, own_ids: AbstractSet[bytes]) -> bool:
 
     `own_ids` has the store's id. It is empty if that is unknown, and then the copy may be of any store.
     """
-    if path.is_symlink() or not disk.exists(path):
+    if disk.is_symlink(path) or not disk.exists(path):
         return True
 
     try:
-        entries = _entries(path) if path.is_dir() else []
+        entries = _entries(path) if disk.is_dir(path) else []
         if not all(is_store_name(entry.name) or _is_discarded_replica(entry) for entry in entries):
             return False
         if disk.path_size(path / SUPERBLOCK_NAME) == superblock.HALF_SIZE:
             return True  # Only a copy that a host was receiving has half a superblock. Its leader may have been any.
         if found_ids := store_ids(path):
             return not own_ids or not own_ids.isdisjoint(found_ids)
-        if path.is_dir():
+        if disk.is_dir(path):
             has_segments = any(segment.FILE_NAME.fullmatch(entry.name) for entry in entries)
             return has_segments or all(is_remnant(entry) or _is_discarded_replica(entry) for entry in entries)
         first_segment = _head(path, segment.HEADER_SIZE, superblock.SIZE)
@@ -157,7 +157,7 @@ def is_copy(path: Path, own_ids: AbstractSet[bytes]) -> bool:
 
 def store_ids(path: Path) -> set[bytes]:
     """Return the ids in a store's superblock, and in the headers of its segment files or of its first segment."""
-    if path.is_dir():
+    if disk.is_dir(path):
         file = path / SUPERBLOCK_NAME
         heads = [_head(entry, segment.HEADER_SIZE) for entry in path.glob("*.segment")]
     else:
@@ -195,7 +195,9 @@ def is_leftover(path: Path, place: Place, store_id: bytes) -> bool:
 
 def _is_discarded_replica(entry: Path) -> bool:
     """Return whether this is the directory that takes the place of a replica which is deleted to make room."""
-    return entry.name == "empty" and entry.is_dir() and all(inner.name == DISCARDED_NAME for inner in _entries(entry))
+    return (
+        entry.name == "empty" and disk.is_dir(entry) and all(inner.name == DISCARDED_NAME for inner in _entries(entry))
+    )
 
 
 # Contents
@@ -215,7 +217,7 @@ def _entries(directory: Path) -> list[Path]:
 
 def _head(path: Path, size: int, position: int = 0) -> bytes:
     """Return bytes of a regular file, and none of anything else."""
-    if path.is_symlink() or not path.is_file():
+    if disk.is_symlink(path) or not disk.is_file(path):
         return b""
     try:
         return disk.read_file(path, size, position)
@@ -229,7 +231,7 @@ def _is_lmdb(path: Path) -> bool:
 
 def _is_blank(path: Path) -> bool:
     """Return whether a path is a regular file that is empty, or has only zeros."""
-    if path.is_symlink() or not path.is_file():
+    if disk.is_symlink(path) or not disk.is_file(path):
         return False
     try:
         with disk.opened(path, write=False) as fd:

@@ -191,7 +191,7 @@ class Place(NamedTuple):
 
     def scratch_directory(self) -> AbstractContextManager[Path]:
         """Provide a directory for temporary files during a `with` block: see `system.scratch`."""
-        fallback = self.index_directory if self.index_directory.is_dir() else self.directory
+        fallback = self.index_directory if disk.is_dir(self.index_directory) else self.directory
         return scratch.directory(fallback, self.access)
 
     def entries(self) -> list[str]:
@@ -287,7 +287,7 @@ def resolve(target: str | os.PathLike[str]) -> Place:
 
     # Existence is checked before the type, so the answer is the same if another process creates the store meanwhile.
     looks_like_directory = text.endswith(("/", os.sep)) or not path.suffix
-    place = place_at(path, is_directory=path.is_dir() if exists else looks_like_directory)
+    place = place_at(path, is_directory=disk.is_dir(path) if exists else looks_like_directory)
 
     # `disk` refuses a link only in place of a file or its parent, and `run/` lies one level deeper.
     disk.refuse_links(place.index_directory)

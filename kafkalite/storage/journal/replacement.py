@@ -114,7 +114,7 @@ def _has_intent(place: Place) -> bool:
 
 def _is_intent_name_taken(place: Place) -> bool:
     """Return whether the name of the intent file, which is always empty, is that of a user's file."""
-    return place.intent.is_dir() or disk.path_size(place.intent) > 0
+    return disk.is_dir(place.intent) or disk.path_size(place.intent) > 0
 
 
 def refuse_other_use(place: Place) -> None:
@@ -153,12 +153,12 @@ def _locked_intent(place: Place, *, create: bool | FileAccess) -> Iterator[bool]
 
 def _complete(place: Place) -> None:
     """Rename the new store if the old one has left its path, and clean up. The caller has locked the intent file."""
-    if place.replacement.exists() and _vacate(place):
+    if disk.exists(place.replacement) and _vacate(place):
         disk.flush_directory(place.path.parent)
         disk.rename_new(place.replacement, place.path)
     disk.flush_directory(place.path.parent)
 
-    if place.replaced.exists() and place.path.exists() and not place.replacement.exists():
+    if disk.exists(place.replaced) and disk.exists(place.path) and not disk.exists(place.replacement):
         _remove_replaced(place)
     disk.unlink(place.intent)
 
@@ -166,12 +166,12 @@ def _complete(place: Place) -> None:
 def _remove_replaced(place: Place) -> None:
     """Remove the old store, unless something else has its name."""
     own_ids = own_files.store_ids(place.path)
-    if place.replaced.is_dir() and not own_ids.isdisjoint(own_files.store_ids(place.replaced)):
+    if disk.is_dir(place.replaced) and not own_ids.isdisjoint(own_files.store_ids(place.replaced)):
         own_files.move_other_entries(place.replaced, place.path)
     if not own_files.is_copy(place.replaced, own_ids):
         return
 
-    if place.replaced.is_dir():
+    if disk.is_dir(place.replaced):
         disk.remove_files(place.replaced)
     else:
         disk.unlink(place.replaced)
@@ -182,14 +182,14 @@ def _vacate(place: Place) -> bool:
 
     A process that creates a store makes that empty file first, and gets no further while the intent file exists.
     """
-    is_directory = place.path.is_dir()
+    is_directory = disk.is_dir(place.path)
     file = place.path / SUPERBLOCK_NAME if is_directory else place.path
     if disk.path_size(file):
         return False
     if is_directory and any(entry != file for entry in place.path.iterdir()):
         return False
 
-    if file.exists():
+    if disk.exists(file):
         disk.unlink(file)
     if is_directory:
         disk.remove_directory(place.path)

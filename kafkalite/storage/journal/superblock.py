@@ -181,7 +181,7 @@ def read(fd: int, name: str, *, accepts_old: bool = False) -> Superblock | None:
 
 def read_old(file: Path) -> Superblock | None:
     """Return the superblock in a file if it has an earlier format, and None for anything else."""
-    if not file.is_file():
+    if not disk.is_file(file):
         return None
 
     with disk.translated(f"cannot open {file}"), disk.opened(file, write=False) as fd:

@@ -38,7 +38,7 @@ def applies(place: Place) -> bool:
 
     # A cleanly closed store has no LMDB lock file, so opening it with locks has to create one, and perhaps its
     # directory.
-    directory = place.index_directory if place.index_directory.is_dir() else place.directory
+    directory = place.index_directory if disk.is_dir(place.index_directory) else place.directory
     return not disk.exists(place.index_lock) and not disk.may_write(directory)
 
 

@@ -177,12 +177,12 @@ def _commits(frames: Iterator[Frame]) -> Iterator[list[SalvagedBatch]]:
 def _remove_old_index(place: Place) -> None:
     """Remove the files that format 1 derived from a single file. A user's file with such a name stays."""
     run_directory = Path(f"{place.path}-run")
-    if (run_directory / member_file.DIRECTORY).is_dir():
+    if disk.is_dir(run_directory / member_file.DIRECTORY):
         disk.remove_tree(run_directory)
 
     for suffix in ("-index-new-lock", "-index-new", "-index-checkpoint", "-index-lock", "-index"):
         file = Path(f"{place.path}{suffix}")
-        if file.is_file() and own_files.is_index_file(file):
+        if disk.is_file(file) and own_files.is_index_file(file):
             disk.unlink(file)
 
 

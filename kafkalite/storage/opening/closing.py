@@ -130,7 +130,7 @@ def _write_clean_end(place: Place, opened: Opened) -> bool:
         # All commits are on disk, so there is nothing to report. A later close records the clean end.
         return False
 
-    if has_index and place.index_superblock.exists():
+    if has_index and disk.exists(place.index_superblock):
         # The superblock names the index now. Another user's file may have to stay, but no longer counts.
         with contextlib.suppress(StorePermissionError):
             disk.unlink(place.index_superblock)

@@ -29,7 +29,7 @@ def find_file(place: Place, *, create: bool, read_only: bool) -> int:
 
 def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
     """Open or create the file that has the superblock, and return its descriptor. Refuses a path in other use."""
-    if place.is_directory and place.path.is_dir() and not place.file.exists():
+    if place.is_directory and disk.is_dir(place.path) and not disk.exists(place.file):
         names = place.entries()
         if DISCARDED_NAME in names:
             raise StoreNotFoundError(f"the replica {place.path} is waiting for a copy from the leader: try again later")
@@ -40,7 +40,7 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
                 "empty path, such as a subdirectory"
             )
 
-    if place.file.exists():
+    if disk.exists(place.file):
         _check_is_store_file(place)
         mounts.refuse_overlay(place)
     elif not create:
@@ -62,7 +62,7 @@ def _open_file(place: Place, *, create: bool, read_only: bool) -> int:
 def _check_parent(place: Place) -> None:
     """Refuse to create the directory above a store: it may be misspelled, or a volume that is not mounted."""
     parent = place.path.parent
-    if not parent.exists():
+    if not disk.exists(parent):
         raise StoreLocationError(
             f"cannot create the store {place.path}, because there is no directory {parent}: check the path, or create "
             "that directory first"
@@ -70,7 +70,7 @@ def _check_parent(place: Place) -> None:
 
 
 def _check_is_store_file(place: Place) -> None:
-    if not place.file.is_file():
+    if not disk.is_file(place.file):
         raise NotAStoreError(f"{place.file} is not a regular file: choose a new or empty path")
     if not place.is_directory and place.file.name == SUPERBLOCK_NAME:
         raise NotAStoreError(f"{place.file} is a part of the store {place.directory}: open that directory instead")

@@ -148,7 +148,7 @@ def index_problems(place: Place, superblock: Superblock) -> list[str]:
 
     A child process reads it: LMDB has no checksums, and a process that follows damaged pages may be killed.
     """
-    if not place.index.exists():
+    if not disk.exists(place.index):
         return ["the index is missing"]
     with disk.opened(place.file, write=False) as fd:
         try:

@@ -66,7 +66,7 @@ class _Anchor(NamedTuple):
 
 def read_superblock(place: Place) -> tuple[Superblock | None, str]:
     """Return the superblock and "", or None and the reason why there is none. Raises `StoreVersionError`."""
-    if not place.file.exists():
+    if not disk.exists(place.file):
         return None, f"{place.file.name} is missing"
 
     try:
@@ -82,7 +82,7 @@ def read_superblock(place: Place) -> tuple[Superblock | None, str]:
 
 def damaged_halves(place: Place) -> list[int]:
     """Return the numbers of the superblock's halves that fail their check."""
-    data = disk.read_file(place.file, superblock.SIZE) if place.file.exists() else b""
+    data = disk.read_file(place.file, superblock.SIZE) if disk.exists(place.file) else b""
     halves = [data[: superblock.HALF_SIZE], data[superblock.HALF_SIZE :]]
     decoded_halves = [superblock.decode(half) for half in halves]
     invalid_numbers = [number for number, decoded_half in enumerate(decoded_halves) if decoded_half is None]

@@ -219,7 +219,7 @@ def check_store(path: str | os.PathLike[str], *, progress: Progress | None = Non
         engine = open_engine(path, read_only=True)
     except (CorruptRecordError, StoreFailedError, NotAStoreError) as error:
         # A store whose superblock was overwritten is still recognized by its segments.
-        if isinstance(error, NotAStoreError) and not (place.path.exists() and Salvage(place).has_segments()):
+        if isinstance(error, NotAStoreError) and not (disk.exists(place.path) and Salvage(place).has_segments()):
             raise
         return _check_closed(place, error, progress)
 

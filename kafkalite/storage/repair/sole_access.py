@@ -27,9 +27,9 @@ class StoreOpenError(StoreBusyError):
 
 def check_is_store(place: Place) -> None:
     """Raise `StoreNotFoundError` or `NotAStoreError` unless there is a store, however damaged."""
-    if not place.path.exists():
+    if not disk.exists(place.path):
         raise StoreNotFoundError(f"there is no store at {place.path}: check the path")
-    if place.file.exists() and not place.file.is_file():
+    if disk.exists(place.file) and not disk.is_file(place.file):
         raise NotAStoreError(f"{place.file} is not a regular file: pass the path of a store")
 
     stored_superblock, _ = read_superblock(place)
@@ -47,7 +47,7 @@ def exclusive_access(place: Place, *, registers_mount: bool = True) -> Iterator[
     Without `registers_mount`, no file is created, but the processes on another FUSE mount are not kept out.
     """
     with contextlib.ExitStack() as stack:
-        if place.file.exists():
+        if disk.exists(place.file):
             fd = disk.open_file(place.file, write=True)
             stack.callback(disk.close, fd)
 
@@ -68,7 +68,7 @@ def exclusive_access(place: Place, *, registers_mount: bool = True) -> Iterator[
                     mounts.register(place, fd, stack)
         else:
             # No process can open a store without its superblock. But the file is also missing during a replacement.
-            is_replaced = replacement.finish(place) or place.file.exists()
+            is_replaced = replacement.finish(place) or disk.exists(place.file)
 
         if is_replaced:
             raise StoreBusyError(f"{place.path} was just replaced by another vacuum or repair: try again")

@@ -64,7 +64,7 @@ def new_store(place: Place) -> Iterator[Place]:
     except BaseException as error:
         disk.release_files(error)  # Windows cannot remove a directory with an open file.
         # With an intent file, the old store may have been renamed already, and the next process needs the new one.
-        if not place.intent.exists():
+        if not disk.exists(place.intent):
             remove(new_place)
         raise
 
@@ -73,7 +73,7 @@ def remove(new_place: Place) -> None:
     """Remove a new store that has not replaced the old one, if it exists."""
     if not new_place.is_directory:
         disk.unlink(new_place.path)
-    elif new_place.path.exists():
+    elif disk.exists(new_place.path):
         for path in new_place.path.iterdir():
             disk.unlink(path)
         disk.remove_directory(new_place.path)

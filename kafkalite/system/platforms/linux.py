@@ -492,7 +492,8 @@ def wiped_by_fork() -> mmap.mmap | None:
 def memory_directory() -> Path | None:
     """Return a writable directory whose files are kept in memory, or None if there is none."""
     directory = Path("/dev/shm")  # noqa: S108  (the caller creates a private directory in it)
-    if directory.is_dir() and os.access(directory, os.W_OK):
+    # With a trailing slash, the call fails for anything but a directory.
+    if os.access(f"{directory}/", os.W_OK):
         return directory
     return None
 
