@@ -97,7 +97,7 @@ class StoreMachine(RuleBasedStateMachine):
         return self.store.topic(name), partition, self.topics[name].partitions[partition]
 
     def _expect_write(self, name: str, record_count: int = 1) -> None:
-        """Update the model with what a write without a producer stores before its own records."""
+        """Update the model with the sends of an earlier producer that a write stores before its own records."""
 
     # Appending
 
@@ -165,6 +165,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data(), many=st.lists(rows, max_size=6))
     def produce(self, data: st.DataObject, many: list[Row]) -> None:
         topic, partition, log = self._some(data)
+        self._expect_write(topic.name, len(many))
         with self.store.producer(batch_size=data.draw(st.sampled_from([0, 50, 65_536]))) as producer:
             for value, key, stamp, pairs in many:
                 producer.send(topic, value, key=key, partition=partition, timestamp_ms=stamp, headers=pairs)
