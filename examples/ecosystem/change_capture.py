@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.error
 import urllib.request
 from collections import Counter
 from pathlib import Path
@@ -85,10 +86,13 @@ def configure(name: str, settings: dict[str, object]) -> None:
     while True:
         try:
             urllib.request.urlopen(request).close()
+        except urllib.error.HTTPError as response:
+            response.close()  # A worker that is still starting answers with an error.
         except OSError:
-            time.sleep(0.5)
+            pass
         else:
             return
+        time.sleep(0.5)
 
 
 def count_distinct_lines(path: Path) -> int:
