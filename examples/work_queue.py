@@ -3,7 +3,7 @@
     python examples/work_queue.py
 
 Each job goes to one worker at a time. The killed worker's job is redelivered to another worker, and the job that always
-fails goes to the dead letter topic.
+fails goes to the dead letter topic, which its worker logs as a warning.
 """
 
 import multiprocessing

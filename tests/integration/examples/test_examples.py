@@ -14,6 +14,8 @@ import kafkalite
 HOME = Path(kafkalite.__file__).parent.parent
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
+WARNINGS = {"work_queue": r"share group 'workers' archived 1 record .* a copy is in the dead letter topic\n"}
+"""All that an example prints on stderr. The others print nothing there."""
 EXPECTED = {
     "asyncio_events": [
         r"^requests answered: 200\neach of 10 watchers saw: \{200\}\nall processed: True\n",
@@ -102,7 +104,7 @@ def run(name: str, directory: Path) -> subprocess.CompletedProcess[str]:
 def test_example_prints_what_it_shows_and_leaves_nothing(name: str, tmp_path: Path) -> None:
     done = run(name, tmp_path)
     assert done.returncode == 0
-    assert done.stderr == ""
+    assert re.fullmatch(WARNINGS.get(name, ""), done.stderr)
     for pattern in EXPECTED[name]:
         assert re.search(pattern, done.stdout), f"{pattern!r} is not in:\n{done.stdout}"
     assert [path.name for path in tmp_path.rglob("*")] == ["temporary"]
