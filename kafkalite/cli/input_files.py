@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import IO, Any, BinaryIO, Final
 
 import rich_click as click
 import zstandard
@@ -132,7 +132,7 @@ class InputFile:
         return io.TextIOWrapper(self.utf8(), "utf-8", newline=newline)
 
     @contextmanager
-    def seekable(self) -> Iterator[BinaryIO]:
+    def seekable(self) -> Iterator[IO[bytes]]:
         """Yield the unpacked bytes for random access, from a temporary file if necessary."""
         if self._unpack is _read_chunks and self.size is not None and self._start == 0:
             self._raw.seek(0)

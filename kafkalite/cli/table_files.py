@@ -7,7 +7,7 @@ line can change. The second pass stores the rows.
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from copy import copy
-from typing import Any, BinaryIO, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 import pyarrow as pa
 from pyarrow import parquet
@@ -97,7 +97,7 @@ def _store(topic: kafkalite.Topic[Any, Any], name: str, table: _Table, options: 
 # Parquet
 
 
-def _check_parquet(name: str, stream: BinaryIO, options: TableOptions, checks: RowChecks) -> _Table:
+def _check_parquet(name: str, stream: IO[bytes], options: TableOptions, checks: RowChecks) -> _Table:
     file = parquet.ParquetFile(stream)
     row_count = file.metadata.num_rows
 
