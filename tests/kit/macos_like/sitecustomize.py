@@ -90,5 +90,7 @@ for module_name, names in LINUX_ONLY.items():
     for linux_name in names.split():
         namespace.pop(linux_name, None)
 
+# Without `sched_getaffinity`, `process_cpu_count` is another name of `cpu_count`.
+vars(sys.modules["os"]).update(process_cpu_count=sys.modules["os"].cpu_count)
 vars(sys.modules["mmap"]).update(PAGESIZE=PAGE_SIZE, ALLOCATIONGRANULARITY=PAGE_SIZE)
 sys.meta_path = Finders([Finder, *sys.meta_path])
