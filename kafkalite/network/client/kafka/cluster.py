@@ -60,6 +60,12 @@ FETCH_SETTINGS: Final = {"fetch_max_bytes": 4 << 20, "fetch_queue_backoff_ms": 5
 
 By default it stops fetching for a second when its queue is full, which a fast reader empties much sooner.
 """
+NO_TOPIC: Final = "kafkalite probe"
+"""Named in a request that needs only the brokers. The name is not valid, so the request cannot create a topic.
+
+`describe_cluster` names none, and the library aborts the process if its response has no brokers either. Apache Kafka
+responds like that for a moment while its only broker starts or stops.
+"""
 _HOST: Final = re.compile(r"(\[[0-9a-fA-F:]+\]|[\w.-]+)(:\d{1,5})?")
 _FATAL_CODES: Final = {client_code("AUTHENTICATION"), KafkaError.SASL_AUTHENTICATION_FAILED, client_code("SSL")}
 """Connection errors that a retry cannot fix."""
@@ -263,7 +269,7 @@ class KafkaCluster:
         """Learn the cluster's id and brokers. `attempts` collects the clients that try, for the caller to destroy."""
         seconds = self._settings["socket.connection.setup.timeout.ms"] / 1000
         future = self._first_response(attempts, Deadline(seconds))
-        if not future.done() or future.exception() is not None:
+        if not _has_response(future):
             if self._connection_error is None:  # if this process was paused, the reason may have arrived since
                 self.admin.poll(POLL_SECONDS)
             reason = self._connection_error.str() if self._connection_error is not None else "it does not respond"
@@ -272,13 +278,13 @@ class KafkaCluster:
                 "whether the cluster requires TLS or a login (security.protocol in config=)"
             )
 
-        description = future.result()
+        description = self._describe()
         self.cluster_id = str(description.cluster_id)
-        if len(description.nodes) > 1:
-            self._bootstrap_from([host_and_port(node.host, node.port) for node in description.nodes])
+        if len(description.brokers) > 1:
+            self._bootstrap_from(_addresses_in(description))
 
     def _first_response(self, attempts: list[_Attempt], deadline: Deadline) -> "Future[Any]":
-        """Describe the cluster. If that does not succeed in time, the result is pending or has failed.
+        """Send a request to the cluster. If no broker responds in time, the result is pending or has failed.
 
         During a failover, a request may fail or wait for the old leader forever, so new clients try too. The first
         client keeps trying, in case the connection is only slow. Once a connection has failed, only clients with
@@ -286,14 +292,15 @@ class KafkaCluster:
         """
 
         def start_attempt(admin: AdminClient) -> _Attempt:
-            return admin, admin.describe_cluster(request_timeout=deadline.left())
+            futures = admin.describe_topics(TopicCollection([NO_TOPIC]), request_timeout=deadline.left())
+            return admin, futures[NO_TOPIC]
 
         attempts.append(start_attempt(self.admin))
         settings: Mapping[str, Any] = {}
         retry = Deadline(FIRST_TRY_SECONDS)
         while not deadline.passed():
             for admin, future in attempts:
-                if future.done() and future.exception() is None:
+                if _has_response(future):
                     if not settings:
                         self._admins[lifecycle.forks] = admin
                     return future
@@ -377,31 +384,36 @@ class KafkaCluster:
         self.outage.end()
         return result
 
-    def metadata(self, seconds: float = CALL_SECONDS) -> Any:
-        """Return the brokers that are online, and all topics with their partitions."""
+    def metadata(self, seconds: float = CALL_SECONDS, topic: str | None = None) -> Any:
+        """Return the brokers that are online, and one topic or all topics, with their partitions."""
         admin = self.admin
         _listing.append(admin)
         try:
-            return admin.list_topics(timeout=min(seconds, calls.allowance()))
+            return admin.list_topics(topic=topic, timeout=min(seconds, calls.allowance()))
         finally:
             _listing.remove(admin)
 
     def node_ids(self) -> list[int]:
-        """Return the ids of the brokers that are online. Any broker answers, without describing topics."""
+        """Return the ids of the brokers that are online."""
+        return list(self._describe().brokers)
 
-        def describe(seconds: float) -> Any:
-            admin = self.admin  # held until the response arrives
-            return self.outcome(admin.describe_cluster(request_timeout=seconds), "describing the cluster")
+    def _describe(self) -> Any:
+        """Return the cluster's id and the brokers that are online. Any broker answers, without describing topics."""
 
-        return [node.id for node in self.with_retries(describe).nodes]
+        def attempt(seconds: float) -> Any:
+            description = self.metadata(seconds, NO_TOPIC)
+            if not description.brokers:
+                raise KafkaTimeoutError(f"{self.name} has no broker that is online: check the brokers' logs")
+            return description
+
+        return self.with_retries(attempt)
 
     def _brokers(self) -> list[str]:
         """Return the brokers' addresses if the cluster responds quickly. This also refreshes leaders and controller."""
         try:
-            brokers = self.metadata(FIRST_TRY_SECONDS).brokers.values()
+            return _addresses_in(self.metadata(FIRST_TRY_SECONDS))
         except KafkaliteError:
             return []
-        return [host_and_port(str(broker.host), broker.port) for broker in brokers]
 
     def _renew_admin(self) -> None:
         """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
@@ -454,6 +466,18 @@ def config_changes(kind: ResourceType, name: str, changes: Mapping[str, str | No
         operation = AlterConfigOpType.DELETE if text is None else AlterConfigOpType.SET
         resource.add_incremental_config(ConfigEntry(setting, text or "", incremental_operation=operation))
     return resource
+
+
+def _addresses_in(metadata: Any) -> list[str]:
+    return [host_and_port(str(broker.host), broker.port) for broker in metadata.brokers.values()]
+
+
+def _has_response(future: "Future[Any]") -> bool:
+    """Return whether a broker has answered a request, even with an error. The library's own codes are negative."""
+    if not future.done():
+        return False
+    error = future.exception()
+    return error is None or (isinstance(error, KafkaException) and error.args[0].code() > 0)
 
 
 def _is_refusal(error: KafkaError) -> bool:

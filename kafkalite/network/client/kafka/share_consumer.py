@@ -122,8 +122,8 @@ class KafkaShareMember:
         """Return a limit of the broker. Raises `UnsupportedError` if the member has another, which it cannot choose."""
         entry = self._group_configs().get(setting)
         if entry is None:  # the broker has one value for all groups
-            broker = self._cluster.outcome(self._cluster.admin.describe_cluster(), self._name).nodes[0]
-            of_broker = self._cluster.configs(self._name, kafka.ResourceType.BROKER, str(broker.id))
+            node_id = min(self._cluster.node_ids())
+            of_broker = self._cluster.configs(self._name, kafka.ResourceType.BROKER, str(node_id))
             entry = of_broker.get(f"group.{setting}")
         if entry is None:
             raise UnsupportedError(f"{self._cluster.name} does not report its group.{setting}, so {name} is unknown")

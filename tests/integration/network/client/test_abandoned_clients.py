@@ -97,7 +97,7 @@ def pending():
 kept.append(pending().admin)
 busy, is_listing = pending(), threading.Event()
 list_topics = busy.admin.list_topics
-busy.admin.list_topics = lambda timeout: is_listing.set() or list_topics(timeout=timeout)
+busy.admin.list_topics = lambda topic, timeout: is_listing.set() or list_topics(timeout=timeout)
 threading.Thread(target=busy.metadata, args=[3000], daemon=True).start()
 is_listing.wait()
 kept.append(busy.admin)
