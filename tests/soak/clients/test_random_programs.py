@@ -4,12 +4,14 @@ Kafka clients write the same log to Apache Kafka and to a served store, with tra
 Each read and each run of a group is then done by confluent-kafka on Apache Kafka, which is the reference, and by
 kafkalite on the file, through the server, and on Apache Kafka.
 
-Two differences are intended:
+Three differences are intended:
 
+- Times select records by their timestamps. Kafka's search by time also stops at a transaction's marker.
 - A member commits where it starts, because Kafka shows no lag without an offset. The reference does that by hand.
 - A store reports a lag of 0 if no committed or undecided record is left. Kafka also counts markers and aborted records.
 """
 
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
@@ -60,6 +62,13 @@ def by_partition(records: Iterable[kafkalite.Record[Any, Any]]) -> Records:
     return partitions
 
 
+def timestamp_ms_of(position: Any) -> int | None:
+    """Return the timestamp of a position of `Topic.read`, or None if it is not a time."""
+    if isinstance(position, timedelta):
+        position = datetime.now(UTC) - position
+    return round(1000 * position.timestamp()) if isinstance(position, datetime) else None
+
+
 def new_consumer(bootstrap: str, group_id: str, isolation: str = COMMITTED, reset: str = "error") -> Consumer:
     return Consumer(
         {
@@ -103,8 +112,7 @@ class Reference:
         if isinstance(position, dict):
             return position
 
-        moment = datetime.now(UTC) - position if isinstance(position, timedelta) else position
-        request = self.listed(dict.fromkeys(self.partitions, round(1000 * moment.timestamp())))
+        request = self.listed(dict.fromkeys(self.partitions, timestamp_ms_of(position)))
         results = self.consumers[isolation].offsets_for_times(request, TIMEOUT)
         return self.offsets("latest") | {result.partition: result.offset for result in results if result.offset >= 0}
 
@@ -160,6 +168,8 @@ class Program:
         self.unaborted: dict[tuple[int, int], str] = {}
         """The writer of each committed or undecided record, by partition and offset."""
         self.timestamps_ms = [round(1000 * time.time()) - 1000 * INTERVAL_MS]
+        self.record_times_ms: dict[tuple[int, int], int] = {}
+        """By partition and offset."""
         self.committed: dict[str, Offsets] = {}
         """The offsets of the reference's groups."""
 
@@ -206,6 +216,7 @@ class Program:
             if writer != "plain":
                 self.open_transactions[writer].setdefault(number, self.log_ends[number])
             self.unaborted[number, self.log_ends[number]] = writer
+            self.record_times_ms[number, self.log_ends[number]] = self.timestamps_ms[-1]
             self.log_ends[number] += 1
         print(f"{writer} produces up to {self.log_ends}; open: {self.open_transactions}")
 
@@ -253,14 +264,21 @@ class Program:
         starts = {
             number: offset for number, offset in self.reference.offsets(start).items() if partition in (None, number)
         }
-        ends = None if end is None else self.reference.offsets(end)
+        start_ms = timestamp_ms_of(start) or 0
+        end_ms = timestamp_ms_of(end)
+        ends = None if end is None else self.reference.offsets("end" if end_ms else end)
+
+        def is_in_range(number: int, offset: int) -> bool:
+            if ends is None:
+                return True
+            return offset < ends[number] and start_ms <= self.record_times_ms[number, offset] < (end_ms or math.inf)
 
         for _ in range(self.random.randint(0, 3)):
             self.write()
 
         expected = {}
         for number, records in self.reference.drain(starts)[0].items():
-            if in_range := [record for record in records if ends is None or record[0] < ends[number]]:
+            if in_range := [record for record in records if is_in_range(number, record[0])]:
                 expected[number] = in_range
         assert {target: by_partition(read) for target, read in reads.items()} == dict.fromkeys(reads, expected)
 
