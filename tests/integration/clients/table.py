@@ -90,7 +90,7 @@ CLIENTS: Final[Mapping[str, Client]] = {
             "consume": f"{_JAVA}consumer.ConsoleConsumer {_SERVER} --include {{topic}} --group {{group}}"
             " --from-beginning",
             "join": f"{_JAVA}consumer.ConsoleConsumer {_TOPIC} --group {{group}} --from-beginning"
-            " --consumer-property group.protocol=consumer",
+            " --command-property group.protocol=consumer",
             "transact": f"{_JVM} {PROGRAMS / 'Transact.java'} {{bootstrap}} {{topic}} {{output}}",
             "create": f"{_JAVA}TopicCommand {_TOPIC} --create --partitions 3",
             "describe": f"{_JAVA}TopicCommand {_TOPIC} --describe",
