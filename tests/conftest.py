@@ -29,6 +29,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import zlib
 from collections.abc import Callable, Generator, Iterator
 from functools import cache
@@ -504,6 +505,11 @@ def _locks_are_acquired_in_order() -> Iterator[None]:
 def _no_repeated_message_is_left() -> Iterator[None]:
     yield
     end_repeated()
+
+    # A server's outage ends a minute after its last failure, which would be logged in another test.
+    for thread in threading.enumerate():
+        if thread.name == "kafkalite-log":
+            thread.cancel()
 
 
 OpenStore = Callable[..., kafkalite.Store]
