@@ -74,7 +74,7 @@ def _temporary_files(*names: str) -> Iterator[tuple[list[Path], list[int]]]:
                 stack.callback(os.close, fd)
                 fds.append(fd)
 
-        if len(fds) == len(names) and _OPEN_FILES.is_dir():
+        if len(fds) == len(names) and disk.is_dir(_OPEN_FILES):
             yield [_OPEN_FILES / str(fd) for fd in fds], fds
         else:
             directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="kafkalite-protoc-"))
