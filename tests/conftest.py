@@ -506,7 +506,7 @@ def _no_repeated_message_is_left() -> Iterator[None]:
     yield
     end_repeated()
 
-    # A server's outage ends a minute after its last failure, which would be logged in another test.
+    # Groups that a test uses without a server stay open. The end of their outage would be logged in another test.
     for thread in threading.enumerate():
         if thread.name == "kafkalite-log":
             thread.cancel()

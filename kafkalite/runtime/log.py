@@ -286,13 +286,7 @@ class Outage:
         ending = self._ending
         ended_at = self._last_at if self._is_shared else monotonic()
         totals = self._totals(ended_at)
-
-        self._count = 0
-        self._ending = None
-        self._logged_causes = []
-        if self._timer:
-            self._timer.cancel()
-        self._timer = None
+        self.forget()
 
         if ending is None:
             return
@@ -301,6 +295,15 @@ class Outage:
             log(self._logger).log(level, "%s works again (it failed %s)", self._task, totals)
         else:
             log(self._logger).log(level, "no longer repeated (%s): %s", totals, last_text)
+
+    def forget(self) -> None:
+        """End the outage without a line. Call this when a shared task stops, or its timer would report a recovery."""
+        self._count = 0
+        self._ending = None
+        self._logged_causes = []
+        if self._timer:
+            self._timer.cancel()
+        self._timer = None
 
     def _totals(self, now: float) -> str:
         if self._count == 1:

@@ -1,6 +1,7 @@
 """A background task that fails logs it, and runs again. `test_cleaner.py` has the cleaner's cases."""
 
 import contextlib
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -73,3 +74,20 @@ def test_failed_server_deadline_task_is_logged_and_runs_again(
             patch.setattr(owner, "tick", lambda n=number: [1 // 0] if n == failing else ticked.add(n) or [])  # type: ignore[func-returns-value]
         until(lambda: len(ticked) == 2 and "tried again" in caplog.text)
     assert "ZeroDivisionError" in caplog.text
+
+
+@pytest.mark.real_time
+def test_a_closed_server_does_not_report_a_recovery_later(open_store: Open) -> None:
+    pytest.importorskip("crc32c", reason="CRC-32C needs the wire extra")
+    earlier_threads = set(threading.enumerate())
+
+    with serve(open_store(":memory:"), port=0) as server:
+        broker = server._broker
+        coordinator = broker.coordinator
+        owners = [coordinator, coordinator.migration, *coordinator.groups, broker.transactions, broker.share_groups]
+        for owner in owners:
+            owner._guard.fail("not now")
+        timers = [thread for thread in set(threading.enumerate()) - earlier_threads if thread.name == "kafkalite-log"]
+
+    assert len(timers) == len(owners)
+    assert all(timer.finished.is_set() for timer in timers)

@@ -193,6 +193,10 @@ class ClassicGroups:
                 responses += step(group_id, event)
         return [response for response in responses if response.request is not None]
 
+    def close(self) -> None:
+        """Call this after the last `tick`."""
+        self._guard.forget()
+
     def commit(
         self,
         group_id: str,

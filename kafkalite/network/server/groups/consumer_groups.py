@@ -686,6 +686,7 @@ class ConsumerGroups:
 
     def close(self) -> None:
         """Unlock the clients' files: other members may remove them now."""
+        self._guard.forget()
         for client in self._clients.values():
             heartbeat_service(self._engine).remove(client.membership)
             self._engine.member_files.release(client.membership.file)

@@ -123,7 +123,14 @@ class GroupCoordinator:
     def close(self) -> None:
         """Stop checking deadlines, and close the groups once their thread has finished its queued work."""
         self._ticking.cancel()
-        self._threads.start(self.groups.consumer.close, GROUPS)
+        self._threads.start(self._close_groups, GROUPS)
+
+    def _close_groups(self) -> None:
+        self._guard.forget()
+        self._transactions.close()
+        self.migration.close()
+        self.groups.classic.close()
+        self.groups.consumer.close()
 
     async def _tick(self) -> None:
         while True:

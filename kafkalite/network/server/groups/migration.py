@@ -134,6 +134,10 @@ class Migration:
         self._interrupted = []
         return responses + interrupted
 
+    def close(self) -> None:
+        """Call this after the last request and the last `tick`."""
+        self._guard.forget()
+
     def _delete_abandoned(self, snapshot: Snapshot) -> list[Append]:
         """Return the deletion of the last abandoned group's classic record, unless the group is classic again."""
         group_id = self._abandoned[-1]

@@ -98,6 +98,7 @@ class ShareGroups:
         self._settings = settings
         self._sessions: dict[tuple[str, str], ShareSession] = {}
         self._ticking: asyncio.Task[None] | None = None
+        self._guard = Outage("releasing the records of a share group's lost client", is_shared=True)
         self._admission = Admission(self._is_member, self._evict, descriptors().members // 2)
         self.attached: dict[MemberKey, AttachedMember] = {}
 
@@ -299,13 +300,12 @@ class ShareGroups:
 
     async def _tick(self) -> None:
         """Release the records of lost clients, and remove silent ones, a few times a second."""
-        guard = Outage("releasing the records of a share group's lost client", is_shared=True)
         while self._sessions:
             await asyncio.sleep(TICK_SECONDS)
             for key, session in list(self._sessions.items()):
                 if self._sessions.get(key) is not session:  # it ended while this task waited for another one
                     continue
-                with guard:  # its locks expire in any case
+                with self._guard:  # its locks expire in any case
                     if session.stream is not None and session.stream.is_ended:
                         await self.end(session)
                     elif clock.elapsed() - session.last_request_at > session.timeout_ms / 1000:
@@ -319,6 +319,7 @@ class ShareGroups:
         """Remove all members, in the thread pool."""
         if self._ticking is not None:
             self._ticking.cancel()
+        self._guard.forget()
         for session in self._sessions.values():
             self._threads.start(session.member.end)
         for key in list(self.attached):

@@ -262,6 +262,10 @@ class Transactions:
             with contextlib.suppress(KafkaliteError):  # the next tick tries again
                 self._engine.decide(self._forget, waits=False, priority=Priority.FREEING)
 
+    def close(self) -> None:
+        """Call this after the last `tick`."""
+        self._guard.forget()
+
     def _forget(self, snapshot: Snapshot) -> list[Append]:
         """Forget ids without an open transaction. This runs under WRITE, so that no other thread can open one."""
         open_names = {transaction.name for transaction in self.open(snapshot)}
