@@ -66,8 +66,8 @@ _CLASSIC: Final = {"join": "it has no `group.protocol=consumer` yet"}
 _PLUGIN: Final = "kafkajs needs a package from another author for this codec"
 
 CLIENTS: Final[Mapping[str, Client]] = {
-    "confluent-kafka": Client("2.16", _python("with_confluent_kafka"), quick="zstd"),
-    "aiokafka": Client("0.14", _python("with_aiokafka"), quick="gzip", lacks=_CLASSIC),
+    "confluent-kafka": Client("2.17", _python("with_confluent_kafka"), quick="zstd"),
+    "aiokafka": Client("0.15", _python("with_aiokafka"), quick="gzip", lacks=_CLASSIC),
     "kafka-python": Client("3.0", _python("with_kafka_python"), quick="lz4", lacks=_CLASSIC),
     "kcat": Client(
         "1.7",
@@ -84,7 +84,7 @@ CLIENTS: Final[Mapping[str, Client]] = {
         },
     ),
     "Apache Kafka's client and tools": Client(
-        "4.1",
+        "4.3",
         {
             "produce": f"{_JAVA}ConsoleProducer {_TOPIC} --compression-codec {{codec}}",
             "consume": f"{_JAVA}consumer.ConsoleConsumer {_SERVER} --include {{topic}} --group {{group}}"
@@ -104,9 +104,7 @@ CLIENTS: Final[Mapping[str, Client]] = {
         needs=("node", "npm"),
         lacks=_CLASSIC | dict.fromkeys(("snappy", "lz4", "zstd"), _PLUGIN),
     ),
-    "@platformatic/kafka": Client(  # it needs a newer Node.js than Debian's
-        "2.15", _program("{home}/node_modules/.bin/node {home}/with_platformatic.mjs"), needs=("node", "npm")
-    ),
+    "@platformatic/kafka": Client("2.20", _program("node {home}/with_platformatic.mjs"), needs=("node", "npm")),
     "franz-go": Client("1.22", _program("{home}/bin/with_franz_go"), needs=("go",)),
     "sarama": Client("1.62", _program("{home}/bin/with_sarama"), needs=("go",), lacks=_CLASSIC),
     "kafka-go": Client(
