@@ -41,6 +41,10 @@ def start_in_c(work: Callable[[], object]) -> int:
     sys.setswitchinterval(switch_interval)
     if pid:
         return pid
+
+    # Python lists the waiters for all locks on their own stacks, which the child's threads reuse. Then any `release`
+    # may crash. Under uWSGI the parent has no thread of kafkalite's, but here it has, so the child empties that list.
+    ctypes.pythonapi._PyParkingLot_AfterFork()
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(int(PATIENCE_S))
     try:
