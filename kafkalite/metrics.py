@@ -15,7 +15,6 @@ backend does not report has no sample: Apache Kafka has only offsets and groups.
 `kafkalite metrics STORE` serves them. This module needs the extra `metrics`.
 """
 
-import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -23,6 +22,7 @@ from typing import Final
 
 from kafkalite import GroupInfo, GroupPartition, Store
 from kafkalite.errors import StorePermissionError, UnknownTopicError, UnsupportedError
+from kafkalite.runtime import mutex
 from kafkalite.runtime.extras import Extra
 from kafkalite.stats import PartitionStats, Stats
 from kafkalite.system import clock
@@ -93,7 +93,7 @@ class StoreCollector(Collector):
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
 
     def collect(self) -> Iterable[Metric]:
         """Read the store.

@@ -15,7 +15,6 @@ records. A failed send holds them back until the program has received its error 
 """
 
 import asyncio
-import threading
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
@@ -46,7 +45,7 @@ from kafkalite.backend.encoder import header_tuple
 from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, KafkaTimeoutError, noted_on
 from kafkalite.model import Headers, OffsetRanges, Raw, RecordMetadata
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import lifecycle
@@ -91,7 +90,7 @@ class _CommitScheduler:
 
     def _reset(self) -> None:
         """Reset to no running or scheduled commit, initially and in a forked child."""
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         """Guards `_is_committing` and `_is_commit_requested`."""
         self._is_committing = False
         self._is_commit_requested = False

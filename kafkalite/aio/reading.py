@@ -1,6 +1,5 @@
 """What an asynchronous read does before it delivers records: it stores earlier sends, and counts in a transaction."""
 
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from typing import Any
@@ -12,6 +11,7 @@ from kafkalite.api.enclosing import Scope, may_be_enclosed
 from kafkalite.api.writing import write_order
 from kafkalite.backend.protocols import Reader
 from kafkalite.model import Position
+from kafkalite.runtime import mutex
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.system.loop.threads import in_this_context, outcome
 
@@ -54,7 +54,7 @@ class _SharedRead:
         self._backend = context.backend
         self._open_read = open_read
         self._is_follower = is_follower
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._readers: tuple[Reader, CheckedReader] | None = None
 
     def _open(self) -> tuple[Reader, CheckedReader]:

@@ -30,7 +30,7 @@ from kafkalite.api.writing.write_order import EarlierSends
 from kafkalite.config import MIB
 from kafkalite.errors import ClosedError, KafkaliteError, KafkaTimeoutError
 from kafkalite.model import Record
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.generators import copy_context_with_blocks
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
@@ -76,7 +76,7 @@ class ProducerFailure(SendFailure):
 class Call:
     """One call of `send` or `send_many`, and its outcome."""
 
-    def __init__(self, topic: object, lock: "threading.RLock", earlier_sends: EarlierSends | None) -> None:
+    def __init__(self, topic: object, lock: mutex.RLock, earlier_sends: EarlierSends | None) -> None:
         self.earlier_sends = earlier_sends
         """The task's sends through another producer, until they are stored. The call's records must follow them."""
         self.topic_name = str(getattr(topic, "name", topic))
@@ -241,7 +241,7 @@ class SendQueue:
         self.places: deque[Place] = deque()
         self.failures: dict[ProducerFailure, None] = {}
         """The failures that the program has not taken, oldest first."""
-        self._lock = threading.RLock()
+        self._lock = mutex.RLock()
         """Guards the places and their calls. Its holder never calls the blocking producer."""
         self._memory_freed = threading.Event()
         self._thread = BackgroundThread("kafkalite-send-queue")
@@ -532,7 +532,7 @@ class BulkSend:
         # The contexts are separate, so that a transaction inside the iterables does not enclose the earlier items.
         self._reading_context = copy_context_with_blocks()
         self._sending_context = copy_context_with_blocks()
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         """Held by the thread that takes a chunk."""
         self._taking_thread: int | None = None
 

@@ -37,6 +37,7 @@ from kafkalite.backend import calls
 from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Range, Reader, Source
 from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import with_key
+from kafkalite.runtime import mutex
 from kafkalite.system import background, clock, greenlets, lifecycle
 from kafkalite.system.wakeup import MAX_SLEEP, NO_LOGS, POLL_SLEEP, Wait
 
@@ -53,7 +54,7 @@ RECENT_BYTES: Final = 8 * 1024 * 1024
 
 _scans: Final = WeakValueDictionary[object, "Scan"]()
 """The newest scan, by process, handle and topic."""
-_locks: Final = defaultdict[int, threading.RLock](threading.RLock)
+_locks: Final = defaultdict[int, mutex.RLock](mutex.RLock)
 """The lock that guards the offsets of all scans and followers. Its holder does no I/O.
 
 The key is `lifecycle.forks`, so that a forked child gets a new lock: a thread of the parent may have held the old one.
@@ -464,7 +465,7 @@ class KeyFollower:
     def _sleep(self, _logs: object, is_ready: Callable[[], bool], deadline: clock.Deadline) -> None:
         """Sleep until `wake` is called, or at most until the deadline. This is the default `Wait`."""
         # Unlike an event, a plain lock is safe with signal handlers, and its release never blocks.
-        sleep_lock = threading.Lock()
+        sleep_lock = mutex.Lock()
         sleep_lock.acquire()
         self.wakers = [sleep_lock.release]
         # If a signal handler calls `close()`, this lets it end the sleep.

@@ -10,7 +10,6 @@ a later one.
 """
 
 import inspect
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -36,6 +35,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.position_groups import PROJECTION_PREFIX
 from kafkalite.model import GroupMetadata, Record, TopicPartition
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline, check_timeout
@@ -81,7 +81,7 @@ class Projection[K, V]:
         self._database = ReadModel(connection, name)
         self._apply = apply
 
-        self._lock = threading.RLock()
+        self._lock = mutex.RLock()
         self._is_busy = False
         self._stop_requested = False
         self._ends: list[int] | None = None

@@ -40,6 +40,7 @@ from kafkalite.config import MAX_DELAY_MS
 from kafkalite.errors import ClosedError, ConcurrentUseError, ConfigError, ForkedError, noted_on
 from kafkalite.formats.codec.internal_records import check_group_id
 from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.runtime import mutex
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.runtime.scalars import accepts_numpy
@@ -89,8 +90,8 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
         self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
         self._closer = Closer(config.group_id, threading.current_thread)
-        self._leave_lock = threading.RLock()
-        self._busy = threading.Lock()
+        self._leave_lock = mutex.RLock()
+        self._busy = mutex.Lock()
         """Held while a thread requests records."""
         self._wait_for_pool: Callable[[], object] = do_nothing
         """While `run` is running, this waits briefly until the pool has noticed a `stop`."""
@@ -409,11 +410,8 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         # This moves the ends and returns True only if compaction has replaced unread records.
         return iteration.laps.begin_next()
 
-    def _exclusive(self) -> threading.Lock:
-        """Return the lock to hold while requesting records. Raises `ConcurrentUseError` if another thread holds it.
-
-        `with` acquires it in C code, so Ctrl-C cannot leave it held.
-        """
+    def _exclusive(self) -> mutex.Lock:
+        """Return the lock to hold while requesting records. Raises `ConcurrentUseError` if another thread holds it."""
         if self._busy.locked():
             raise ConcurrentUseError(
                 f"another thread is using this member of share group {self.group_id!r}: create one for each thread"

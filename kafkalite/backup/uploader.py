@@ -23,7 +23,7 @@ from kafkalite.errors import (
     StoreGoneError,
     StoreVersionError,
 )
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.log import Outage, log
 from kafkalite.system import clock, disk
 from kafkalite.system.backoff import Backoff
@@ -87,7 +87,7 @@ class Uploader:
         policy = Policy(interval, retention, snapshot_interval, int(max_retained_bytes), take_over)
         self._shipper = Shipper(self._engine, self._bucket, policy)
 
-        self._stepping = threading.Lock()
+        self._stepping = mutex.Lock()
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
         self._closing = Deadline(None)

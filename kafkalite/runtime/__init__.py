@@ -3,6 +3,7 @@
 Modules:
 
     interrupts        tells the exception of a signal handler from a failure
+    mutex             locks between threads that an interrupt cannot leave held
     generators        the `with` blocks that are open in generators
     log               the logger, and the limits on repeated lines
 

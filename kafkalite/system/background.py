@@ -22,7 +22,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Final
 
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.system import clock, disk, greenlets
 
@@ -84,7 +84,7 @@ class BackgroundThread:
         self._thread: threading.Thread | greenlets.GreenletWorker | greenlets.NativeThread | None = None
         self._starting_thread: threading.Thread | None = None
         """The thread whose `start` has not returned yet."""
-        self._runner_lock = threading.Lock()
+        self._runner_lock = mutex.Lock()
         """Held by the thread that runs tasks, until it exits."""
         self._runner_ident = 0
         self._is_thread_refused = False

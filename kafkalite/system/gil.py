@@ -7,10 +7,10 @@ quarter of a second. The interval belongs to the process: it is changed only whi
 
 import math
 import sys
-import threading
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from kafkalite.runtime import mutex
 from kafkalite.system import lifecycle
 
 T = TypeVar("T")
@@ -23,7 +23,7 @@ class _Sharing:
     """Counts the working threads, and keeps the switch interval short while there are any."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._thread_count = 0
         self._is_shortened = False
         lifecycle.reset_in_child(self._reset)
@@ -53,7 +53,7 @@ class _Sharing:
 
     def _reset(self) -> None:
         """Restore the interval in a forked child. It lacks the working threads, one of which may have held the lock."""
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._change_thread_count(-self._thread_count)
 
 

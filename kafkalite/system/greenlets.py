@@ -9,9 +9,10 @@ This module imports gevent only if the application has patched the process.
 
 import contextlib
 import sys
-import threading
 from collections.abc import Callable
 from typing import Any, Final
+
+from kafkalite.runtime import mutex
 
 
 def is_patched(module: str = "threading") -> bool:
@@ -32,13 +33,13 @@ def original(module: str, name: str) -> Any:
     return sys.modules["gevent.monkey"].get_original(module, name)
 
 
-def late_lock() -> Callable[[], threading.RLock]:
+def late_lock() -> Callable[[], mutex.RLock]:
     """Return a function that returns one lock before patching, and another after it.
 
     Use it for a lock whose holder may wait, and that outlives the opening of a store.
     """
-    locks: dict[bool, threading.RLock] = {}
-    return lambda: locks.setdefault(is_patched(), threading.RLock())
+    locks: dict[bool, mutex.RLock] = {}
+    return lambda: locks.setdefault(is_patched(), mutex.RLock())
 
 
 _running: Final[set["GreenletWorker"]] = set()

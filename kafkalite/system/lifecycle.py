@@ -12,7 +12,7 @@ between the two calls show who is calling:
 A deferred `close()` wakes a call that waits for records (`resumable`). That call unwinds, the object is closed, and the
 call starts again: it raises `ClosedError` if it needs the object, and continues to wait otherwise.
 
-Exceptions from handlers need no code here: locks are taken and released only by C code (see `locks.ProcessLock`).
+Exceptions from handlers need no code here: they leave no lock held (see `mutex` and `locks.ProcessLock`).
 `interrupts` keeps them from being taken for the errors of system calls.
 
 **Fork.** The parent holds the registered locks during the fork. The child increments `forks`, and resets the registered
@@ -32,7 +32,6 @@ import contextlib
 import functools
 import gc
 import itertools
-import operator
 import os
 import sys
 import threading
@@ -44,7 +43,7 @@ from types import FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from kafkalite.errors import DeliveryError, InterruptedCallError, KafkaTimeoutError, StoreFailedError
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.runtime.scalars import plain_arguments
 from kafkalite.system import background, clock, disk
@@ -91,9 +90,7 @@ class _Woken(BaseException):
 
 
 main: Final = MainThread()
-_registered_locks: Final[dict[int, "weakref.ref[threading.RLock]"]] = {}
-_is_owned: Final = operator.methodcaller("_is_owned")
-"""`RLock` has no public way to ask for its owner. `threading.Condition` relies on this method too."""
+_registered_locks: Final[dict[int, "weakref.ref[mutex.RLock]"]] = {}
 
 
 def guarded(*, exempt: tuple[str, ...] = ()) -> Callable[[C], C]:
@@ -222,17 +219,12 @@ def before_waiting(wake: Action | None = None) -> None:
             raise _Woken
 
 
-def register_lock(lock: threading.RLock) -> None:
+def register_lock(lock: mutex.RLock) -> None:
     """Defer every `close()` in a thread that holds this lock. That covers finalizers, and code outside a `call`."""
     key = next(_registry_keys)
     # A weak reference passes itself to its callback, where it becomes the default value of `pop`.
     unregister = functools.partial(_registered_locks.pop, key)
     _registered_locks[key] = weakref.ref(lock, unregister)
-
-
-def is_own(lock: threading.RLock) -> bool:
-    """Return whether the calling thread holds this lock."""
-    return bool(_is_owned(lock))
 
 
 def interrupted_call() -> InterruptedCallError:
@@ -243,7 +235,7 @@ def interrupted_call() -> InterruptedCallError:
     )
 
 
-def _held_locks() -> list[threading.RLock]:
+def _held_locks() -> list[mutex.RLock]:
     """Return the registered locks that the calling thread holds."""
     # `list` makes this copy atomically. `dict.copy` does not, if the garbage collector removes an entry meanwhile.
     references = list(_registered_locks.values())
@@ -251,14 +243,14 @@ def _held_locks() -> list[threading.RLock]:
     locks = []
     for reference in references:
         lock = reference()
-        if lock is not None and is_own(lock):
+        if lock is not None and lock.is_own():
             locks.append(lock)
     return locks
 
 
 def _holds_native_lock() -> bool:
     """Return whether the calling thread holds a registered lock that is Python's own, rather than gevent's."""
-    return any(type(lock).__module__ == "_thread" for lock in _held_locks())
+    return any(lock.is_native for lock in _held_locks())
 
 
 clock.holds_native_lock = _holds_native_lock
@@ -333,7 +325,7 @@ _reset_started_pid = disk.process_id()
 """The last process that has begun to reset what it inherited. At first, it is the one that imported kafkalite."""
 _reset_finished_pid = _reset_started_pid
 """The last process that has finished that reset."""
-_reset_locks: Final[dict[int, threading.RLock]] = {}
+_reset_locks: Final[dict[int, mutex.RLock]] = {}
 """The lock under which `notice_fork` resets a process, by pid, so that a child never waits for its parent's."""
 
 
@@ -346,7 +338,7 @@ class _LockOwner(Protocol):
 IMPORT_POLL_SECONDS: Final = 0.005
 MAX_IMPORT_POLLS: Final = 400
 
-_held_for_fork: Final[dict[int, list[tuple[threading.RLock, _LockOwner | None]]]] = {}
+_held_for_fork: Final[dict[int, list[tuple[mutex.RLock, _LockOwner | None]]]] = {}
 """The locks from `hold_for_fork`, by the identity of the forking thread.
 
 A `threading.local` would be shared by greenlets, if gevent patches after the import.
@@ -376,10 +368,10 @@ def reset_in_child(reset: Action) -> None:
     _child_resets[key] = (weakref.ref(reset.__self__, unregister), reset.__func__)
 
 
-def hold_for_fork(lock: threading.RLock, owner: _LockOwner | None = None) -> None:
+def hold_for_fork(lock: mutex.RLock, owner: _LockOwner | None = None) -> None:
     """Hold a lock until the fork is over, and set `owner.is_held` meanwhile. Call it from a `before` function."""
     entries = _held_for_fork.setdefault(threading.get_ident(), [])
-    if not is_own(lock):
+    if not lock.is_own():
         # List the lock first, so that it is released even if Ctrl-C arrives right after `acquire`.
         entries.append((lock, owner))
         lock.acquire()
@@ -396,7 +388,7 @@ def notice_fork() -> None:
 
     pid = disk.process_id()
     if pid != _reset_finished_pid:
-        with _reset_locks.setdefault(pid, threading.RLock()):
+        with _reset_locks.setdefault(pid, mutex.RLock()):
             if pid != _reset_started_pid:
                 # If this thread holds locks for a fork, Python's hooks are running, and an earlier one is calling.
                 is_unprepared = threading.get_ident() not in _held_for_fork
@@ -418,7 +410,7 @@ def _release_fork_locks() -> None:
     """Release the locks that this thread took with `hold_for_fork`. This is safe to repeat after an interruption."""
     entries = _held_for_fork.get(threading.get_ident(), [])
     for lock, owner in reversed(entries):
-        if is_own(lock):
+        if lock.is_own():
             if owner is not None:
                 owner.is_held = False
             lock.release()

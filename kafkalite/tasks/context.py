@@ -1,6 +1,5 @@
 """`TaskContext`: what a task can know about its attempt, and its transaction."""
 
-import threading
 from contextlib import AbstractContextManager, suppress
 from typing import Final
 from weakref import WeakSet
@@ -8,6 +7,7 @@ from weakref import WeakSet
 from kafkalite import KafkaliteError, Transaction
 from kafkalite.api.framework import TaskReads, begin_for_task, finish_task_reads, reading_through
 from kafkalite.errors import TransactionStateError
+from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.tasks.state import TaskState
 from kafkalite.tasks.task_store import TaskStore
@@ -30,7 +30,7 @@ class TaskContext:
         self.attempt = state.failures + 1
         self.state = state
         self._tasks = tasks
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._transaction: Transaction | None = None
         self._has_ended = False
         self._reads: TaskReads | None = None

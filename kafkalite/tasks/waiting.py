@@ -7,7 +7,6 @@ The topic `states` has a record for each change of an unfinished task, and a tom
 has changed if its key's last record is no longer the one that the waiter has read, which is at `Unfinished.offset`.
 """
 
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -16,6 +15,7 @@ import kafkalite
 from kafkalite import Record
 from kafkalite.api.framework import Watch
 from kafkalite.errors import OffsetOutOfRangeError
+from kafkalite.runtime import mutex
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
@@ -34,7 +34,7 @@ class Waiters:
         lifecycle.reset_in_child(self._reset)
 
     def _reset(self) -> None:
-        self._watch_lock = threading.Lock()
+        self._watch_lock = mutex.Lock()
 
     @contextmanager
     def _borrow_watch(self) -> Iterator[Watch | None]:

@@ -7,11 +7,11 @@ had ended (`timeouts`).
 Nothing here waits for the supervisor's thread, which an outage of the store may block.
 """
 
-import threading
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from kafkalite.api.share_group import ShareGroup
+from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock, process_tree
 from kafkalite.workers.in_flight import Call
@@ -31,7 +31,7 @@ class PoolControl:
 
     def __init__(self, on_lost_job: Callable[[RunningJob], object] = do_nothing) -> None:
         self._on_lost_job = on_lost_job
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._workers: dict[int, WorkerProcess] = {}
         self._next_group: ShareGroup[Any, Any] | None = None
 

@@ -11,6 +11,7 @@ from queue import SimpleQueue
 from typing import Final, Protocol
 
 from kafkalite.api.writing.unstored_sends import unstored_sends
+from kafkalite.runtime import mutex
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.handler import Handler
 from kafkalite.workers.messages import position_text
@@ -41,7 +42,7 @@ class InMemberThread:
         self._handler = handler
         self._work = work
         self._link = link
-        self._group_lock = threading.Lock()
+        self._group_lock = mutex.Lock()
         """The member's thread holds this except while it is in the handler. Another thread may then use the group."""
         self._group_lock.acquire()
         link.on_stop_message = self._start_save

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.model import TopicPartition
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import signals
 from kafkalite.system.clock import Deadline
@@ -72,7 +72,7 @@ class SupervisorLink:
         """Like `on_hang_request`."""
 
         self._connection = connection
-        self._send_lock = threading.RLock()
+        self._send_lock = mutex.RLock()
         """It is reentrant because a signal handler or a finalizer may log, which sends a message."""
         self._responses: SimpleQueue[Any] = SimpleQueue()
         """The supervisor's responses, for `ask`. None means that it has exited."""

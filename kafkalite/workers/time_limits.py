@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kafkalite.errors import ConfigError
+from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
@@ -35,7 +36,7 @@ MAX_LIMIT_MS: Final = 2**62
 """A longer limit would not fit into a seat."""
 
 current_attempt: Final[ContextVar[Attempt | None]] = ContextVar("attempt", default=None)
-_limits_lock: Final = threading.Lock()
+_limits_lock: Final = mutex.Lock()
 _block_ids: Final = itertools.count(1)
 
 

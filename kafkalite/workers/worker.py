@@ -37,6 +37,7 @@ from kafkalite.api import interception
 from kafkalite.api.handle import Handle
 from kafkalite.api.store import Store
 from kafkalite.errors import ConfigError
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import traceback_text
 from kafkalite.system import process_tree, signals
 from kafkalite.workers import forwarded_logs
@@ -91,7 +92,7 @@ def _report_exit(error: BaseException) -> int:
 
 def _limit_exit(seconds: float, status: int) -> None:
     """Exit from another thread, unless the main thread reaches the `atexit` functions in time. They run either way."""
-    exiting = threading.RLock()
+    exiting = mutex.RLock()
     atexit.register(exiting.acquire)  # It is called first, so only one thread calls the others.
 
     def force_exit() -> None:

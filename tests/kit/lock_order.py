@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from kafkalite.system import disk, lifecycle, locks
+from kafkalite.system import disk, locks
 
 ORDER = (
     "indexing",
@@ -129,7 +129,7 @@ def _create(original: Any, *arguments: Any) -> Any:
     """Wrap `Locks._lock`, so that the acquisitions of the new lock are recorded."""
     lock = original(*arguments)
     if isinstance(lock._take, _Acquisition):
-        lock._take.is_held = _weak_check(lock, lambda lock: lock.is_held and lifecycle.is_own(lock.threads))
+        lock._take.is_held = _weak_check(lock, lambda lock: lock.is_held and lock.threads.is_own())
     return lock
 
 

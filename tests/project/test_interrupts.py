@@ -1,6 +1,7 @@
 """A clause has a guard only if it could mistake an alarm's `TimeoutError`: see `kafkalite.runtime.interrupts`."""
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -81,6 +82,20 @@ def test_no_guard_is_missing_or_needless() -> None:
             places.append(f"{module}:{line}: {mistake}")
 
     assert places == [], "a guard is `interrupts.reraise()` at the start of a clause, or `interrupts.suppress`"
+
+
+@pytest.mark.gate
+def test_an_interrupt_can_leave_no_lock_held() -> None:
+    plain_lock = re.compile(r"(?<!Condition\()threading\.R?Lock\b|from threading import .*Lock")
+    modules = [path.relative_to(PACKAGE).as_posix() for path in PACKAGE.rglob("*.py")]
+
+    with_plain_locks = [
+        module
+        for module in modules
+        if not module.startswith(tuple(EXEMPT)) and plain_lock.search((PACKAGE / module).read_text(encoding="utf-8"))
+    ]
+
+    assert with_plain_locks == ["runtime/mutex.py"], "use the locks of `kafkalite.runtime.mutex`"
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,6 @@ and `sends.check()` raises `DeliveryError` if the program has ignored the error 
 """
 
 import math
-import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -60,6 +59,7 @@ from kafkalite.errors import (
 )
 from kafkalite.formats.records.dead_letter import undecodable
 from kafkalite.model import Record, ShareRecord, TopicPartition
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import Outage, rarely
 from kafkalite.runtime.noop import never
 from kafkalite.system import background, clock, lifecycle
@@ -153,8 +153,8 @@ class Acquisitions:
         self._record_bytes: dict[TopicPartition, int] = {}
         """The approximate size of a record in the last batch from each partition."""
 
-        self._exchange_lock = threading.RLock()
-        self._lock = threading.RLock()
+        self._exchange_lock = mutex.RLock()
+        self._lock = mutex.RLock()
         lifecycle.register_lock(self._exchange_lock)
         lifecycle.register_lock(self._lock)
         self._ready: deque[AcquiredRecord] = deque()

@@ -32,6 +32,7 @@ from kafkalite.errors import (
     ForkedError,
 )
 from kafkalite.model import TopicPartition
+from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import never
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.clock import Deadline
@@ -81,7 +82,7 @@ class Session:
         self.callback_depth = 0
         self.closer = Closer(group_id, threading.current_thread)
         """As a context manager, it suppresses the errors that another thread's `close` causes in a request."""
-        self._lock = threading.RLock()
+        self._lock = mutex.RLock()
         """Held during each `Call`. It is reentrant, because rebalance callbacks may commit and seek."""
 
     def join(self, *, is_worker: bool) -> None:

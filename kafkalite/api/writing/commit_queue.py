@@ -12,7 +12,6 @@ A batch is completed first and removed afterward, so other threads can see a que
 `PendingBatch.has_outcome` tells whether a record is still pending; being in the queue does not.
 """
 
-import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -31,6 +30,7 @@ from kafkalite.errors import (
     OutcomeUnknownError,
     StoreBusyError,
 )
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import Outage, plural
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
@@ -62,7 +62,7 @@ class CommitQueue:
         self._waits_for_acks = str(settings["acks"]) != "0"
         self._max_block: float = settings["max_block_ms"] / 1000
 
-        self.lock = threading.RLock()
+        self.lock = mutex.RLock()
         self._batches: deque[PendingBatch] = deque()
         # Senders and the committing thread share no lock, so each side has a counter of its own.
         self._bytes_added = 0

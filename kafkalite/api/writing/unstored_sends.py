@@ -17,7 +17,6 @@ does not take it, the member raises `DeliveryError` from then on, and its succes
 
 import math
 import operator
-import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -27,6 +26,7 @@ from typing import Any, Final, Protocol
 from kafkalite.backend import calls
 from kafkalite.errors import DeliveryError, KafkaliteError, KafkaTimeoutError
 from kafkalite.model import Record
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.runtime.noop import never
 from kafkalite.system import background, clock, lifecycle
@@ -106,7 +106,7 @@ class UnstoredSends:
         lifecycle.reset_in_child(self._reset)
 
     def _reset(self) -> None:
-        self.lock = threading.RLock()
+        self.lock = mutex.RLock()
         """Guards this object and all barriers. Its holder takes no other lock, and never waits."""
         self.by_topic: dict[str, dict[Send, None]] = {}
         """The sends that have no outcome yet, by topic name, oldest first. A topic without any is absent."""

@@ -4,7 +4,6 @@ Only this process knows a pending task. Django reports no rollback, but it drops
 `on_commit` hooks, and a finalizer notices that.
 """
 
-import threading
 import weakref
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from django import db
 from kafkalite.api.framework import may_be_enclosed, refuse_inside_transaction
 from kafkalite.contrib.django import compat
 from kafkalite.contrib.django.stores import SharedStore
+from kafkalite.runtime import mutex
 from kafkalite.tasks import TaskState
 from kafkalite.tasks.state import canceled
 from kafkalite.tasks.task_store import TaskStore
@@ -33,7 +33,7 @@ class PendingTask:
 
         self._result = result
         self._sender = sender
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._awaited_databases: set[Any] = set()
 
     @property

@@ -10,7 +10,6 @@ A run of consecutive tiny batches becomes one batch. It is not cached: convertin
 The attributes that only the store knows are removed, also from a batch that is in Kafka's format already.
 """
 
-import threading
 import zlib
 from collections import OrderedDict
 from collections.abc import Iterable
@@ -41,6 +40,7 @@ from kafkalite.formats.records.envelope import (
     Envelope,
     parse,
 )
+from kafkalite.runtime import mutex
 
 KEPT_BYTES: Final = 32 << 20
 MAX_UNCOMPRESSED_BYTES: Final = 1 << 20
@@ -189,7 +189,7 @@ class ConvertedBatches:
 
     def __init__(self, max_bytes: int = KEPT_BYTES) -> None:
         self._max_bytes = max_bytes
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._kept: OrderedDict[int, bytes | memoryview] = OrderedDict()
         self._size = 0
 

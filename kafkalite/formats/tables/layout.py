@@ -19,7 +19,6 @@ value at a time, and the columns widen. This module needs pyarrow (extra `sql`).
 """
 
 import re
-import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -43,6 +42,7 @@ from kafkalite.formats.tables.kinds import UNKNOWN, Kind, quoted
 from kafkalite.formats.tables.loading import Loader, Undecodable
 from kafkalite.formats.tables.readers import StoreReader, TopicReader, offset_ranges, read_ranges
 from kafkalite.formats.tables.registered import Schema, Schemas
+from kafkalite.runtime import mutex
 
 SAMPLE_RECORDS: Final = 500
 """The number of records at each end of a topic that give the first guess at its columns."""
@@ -153,7 +153,7 @@ class Layout:
         self._seen: set[str] = set()  # the names of fields that occurred, with a column or without
         self._described: set[tuple[bool, Schema]] = set()
         self._decoders: dict[Any, FastDecoder] = {}
-        self._lock = threading.Lock()  # DuckDB may scan a topic twice at the same time
+        self._lock = mutex.Lock()  # DuckDB may scan a topic twice at the same time
         self._name_columns()
 
     def _start(self, declaration: Declaration | None) -> None:

@@ -22,7 +22,6 @@ before those sends may be committed.
 """
 
 import contextlib
-import threading
 import weakref
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
@@ -35,6 +34,7 @@ from kafkalite.local.groups.events import Fence, Gone
 from kafkalite.local.groups.group_log import load, member_names, members_of
 from kafkalite.local.groups.member import Membership
 from kafkalite.local.groups.step import StepResult, step
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import Outage
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.storage import internal_logs
@@ -66,7 +66,7 @@ class HeartbeatService:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._members: list[Membership] = []
         self._is_scheduled = False
         self._is_slow_scheduled = False
@@ -84,7 +84,7 @@ class HeartbeatService:
         """
         for member in self._members:
             member.interrupt()
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         self._members = []
         self._is_scheduled = False
         self._is_slow_scheduled = False
@@ -382,7 +382,7 @@ def _is_idle(member: Membership) -> bool:
     return member.is_waiting and not has_work and member.settings["session_timeout_ms"] > 2 * LATE_MS
 
 
-_creation_lock = threading.Lock()
+_creation_lock = mutex.Lock()
 _heartbeats: "weakref.WeakValueDictionary[Engine, HeartbeatService]" = weakref.WeakValueDictionary()
 """The service of each engine. One that has members is kept alive by its next scheduled round."""
 

@@ -9,7 +9,6 @@ for it, and their error names it.
 """
 
 import contextlib
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
@@ -28,7 +27,7 @@ from kafkalite.errors import (
     StoreFullError,
     StoreGoneError,
 )
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.log import log
 from kafkalite.runtime.noop import do_nothing, never
 from kafkalite.storage.index import index_map
@@ -102,15 +101,15 @@ class Index:
         self.on_unannounced: Callable[[], object] = do_nothing
         """Called when a writer may have been killed before it announced its commit to this process's table."""
 
-        self.reading = threading.RLock()
+        self.reading = mutex.RLock()
         # Registering a lock defers any `close()` in a thread that holds it, such as one that a finalizer calls.
         lifecycle.register_lock(self.reading)
-        self.copying = threading.RLock()
+        self.copying = mutex.RLock()
         """Held during `copy`. Calls that must wait until no transaction is open take it after `reading`."""
         lifecycle.register_lock(self.copying)
-        self._copy_turn = threading.RLock()
+        self._copy_turn = mutex.RLock()
         """Held by `copy` from before it enlarges the map until it has restored it. It precedes all other locks."""
-        self.writing = threading.RLock()
+        self.writing = mutex.RLock()
         """The engine replaces this with the lock that its threads hold along with WRITE."""
 
         try:

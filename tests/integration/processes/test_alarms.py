@@ -58,8 +58,6 @@ class Alarm:
     def __call__(self, frame: FrameType, event: str, function: Any) -> None:
         if event not in ("call", "c_return") or not frame.f_globals.get("__name__", "").startswith(WATCHED_MODULES):
             return
-        if event == "c_return" and function.__name__ == "__enter__":
-            return  # See test_caught_interrupts.py.
 
         caller = frame.f_back or frame
         place = (frame.f_code.co_qualname, frame.f_lasti, caller.f_code.co_qualname, caller.f_lasti)

@@ -64,8 +64,6 @@ class Interrupt:
             self._previous_hook(details)
 
     def _moment(self, frame: FrameType, event: str, function: Any) -> None:
-        if event == "c_return" and function.__name__ == "__enter__":
-            return  # reported since Python 3.14; only 3.14 runs signal handlers here: see docs/how-to/deployment.md
         if event in ("call", "c_return") and frame.f_code.co_filename.startswith(PACKAGE):
             self.moments += 1
             if self.moments == self._at:

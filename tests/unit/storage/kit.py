@@ -21,6 +21,7 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append, Operation
 from kafkalite.formats.records import native
 from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.runtime import mutex
 from kafkalite.storage import engine as engine_module
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.journal import segment, superblock
@@ -70,7 +71,7 @@ class Fault:
 
 
 @contextlib.contextmanager
-def held_by_thread(lock: "ProcessLock | threading.RLock") -> Iterator[None]:
+def held_by_thread(lock: ProcessLock | mutex.RLock) -> Iterator[None]:
     """Hold the lock in another thread of this process for the length of the block."""
     is_held = threading.Event()
     may_release = threading.Event()

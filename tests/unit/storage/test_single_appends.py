@@ -169,9 +169,7 @@ def test_the_commit_and_the_flush_each_hold_only_their_own_locks(
 
     def watched(*arguments: Any) -> Any:
         locks = engine.locks.write, engine.locks.flush
-        held.append(
-            [*(lock.is_held and lifecycle.is_own(lock.threads) for lock in locks), lifecycle.is_own(engine.reading)]
-        )
+        held.append([*(lock.is_held and lock.threads.is_own() for lock in locks), engine.reading.is_own()])
         return begin(*arguments)
 
     with monkeypatch.context() as patch:

@@ -9,7 +9,6 @@ from kafkalite.api.store import engine_of
 from kafkalite.backend.operation import Append
 from kafkalite.errors import ClosedError, UnknownTopicError
 from kafkalite.storage.snapshot import Snapshot, WritableSnapshot
-from kafkalite.system import lifecycle
 
 pytestmark = pytest.mark.store("memory")
 
@@ -39,7 +38,7 @@ def test_refreshing_a_deleted_topic_fails(store: kafkalite.Store) -> None:
     store.delete_topic("t")
     with pytest.raises(UnknownTopicError, match="was deleted"):
         engine_of(store).read(Snapshot.refresh, state)
-    assert not lifecycle.is_own(engine_of(store).reading)  # the error released the lock
+    assert not engine_of(store).reading.is_own()  # the error released the lock
 
 
 def test_only_a_writable_snapshot_sets_volatile_state(store: kafkalite.Store) -> None:

@@ -7,7 +7,6 @@ only after every record of the previous poll is acknowledged.
 "The API" is kafkalite's `ShareGroup`, which calls this member.
 """
 
-import threading
 from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from itertools import groupby, islice
@@ -39,7 +38,7 @@ from kafkalite.network.protocol.apis.describe_share_group_offsets import (
     RequestGroup,
     ResponseTopic,
 )
-from kafkalite.runtime import interrupts
+from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.runtime.noop import never
 from kafkalite.system import clock, lifecycle
@@ -99,7 +98,7 @@ class KafkaShareMember:
         self._name = f"share group {config.group_id!r}"
         self._sources = {source.topic.name: source for source in config.sources}
         self._consumer: ShareConsumer | None = None
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
         """The consumer is not thread-safe."""
         self._buffered: dict[_RecordKey, Any] = {}
         """The unacknowledged messages that the API does not hold."""

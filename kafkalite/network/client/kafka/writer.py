@@ -17,7 +17,6 @@ alone. A broker can also forget a producer, so a report without an offset counts
 """
 
 import struct
-import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -50,6 +49,7 @@ from kafkalite.network.client.kafka.cluster import ConsumerClient, KafkaCluster,
 from kafkalite.network.client.kafka.hanging_calls import returns_within
 from kafkalite.network.client.kafka.member.member import KafkaMember
 from kafkalite.network.client.kafka.transactional_ids import is_claimed
+from kafkalite.runtime import mutex
 from kafkalite.system import clock, disk, lifecycle
 from kafkalite.system.clock import Deadline
 
@@ -145,15 +145,15 @@ class _Client:
         self._is_transactional = transactional_id is not None
         self.is_fenced = False
         """Whether another producer has claimed its transactional id."""
-        self.resolving = threading.Lock()
+        self.resolving = mutex.Lock()
         """Held while a thread ends this client's transaction that is in doubt."""
         self._batch_size: int = settings["batch_size"]
-        self._limiting = threading.Lock()
+        self._limiting = mutex.Lock()
         """Held while records go to a topic whose `max_message_bytes` a full batch of the client would exceed."""
         self._is_idempotent = client_settings["enable_idempotence"]
         self._started: set[tuple[bytes, int]] = set()
         """The destinations that have stored a record of this client, and therefore check its sequences."""
-        self._starting = threading.Lock()
+        self._starting = mutex.Lock()
         """Held while first records are in flight, so that no other thread sends a second one."""
         self._timeout_seconds = timeout_ms / 1000
 
@@ -332,7 +332,7 @@ class TransactionalClients:
 
     def _reset(self) -> None:
         self._idle: list[_Client] = []
-        self._lock = threading.Lock()
+        self._lock = mutex.Lock()
 
     def resolve_in_doubt(self, deadline: Deadline) -> None:
         """End the connection's transactions whose commit timed out. Raises `KafkaTimeoutError`."""

@@ -24,7 +24,7 @@ from kafkalite.local.read import table
 from kafkalite.storage.cleaner.log_start import remove_before
 from kafkalite.storage.index import index, key_index
 from kafkalite.storage.journal.journal import Journal
-from kafkalite.system import disk, lifecycle
+from kafkalite.system import disk
 from tests.conftest import OpenStore
 from tests.kit.cost import cost_of
 from tests.kit.manual_clock import ManualClock
@@ -133,7 +133,7 @@ def test_a_lookup_holds_the_lock_and_uses_the_current_begin(store: Store, lookup
     held = list[bool]()
 
     def begin(original: Any = opened.begin) -> Any:
-        held.append(lifecycle.is_own(opened.reading))
+        held.append(opened.reading.is_own())
         return original()
 
     with mock.patch.object(opened, "begin", begin):
@@ -251,7 +251,7 @@ def test_a_platform_without_maps(store: Store, lookup: Lookup) -> None:
 def test_an_exception_of_a_signal_handler_is_raised(store: Store, lookup: Lookup, error: type[BaseException]) -> None:
     with after_opening(store, mock.Mock(side_effect=error)), pytest.raises(error):
         lookup()
-    assert not lifecycle.is_own(engine_of(store).index.reading)
+    assert not engine_of(store).index.reading.is_own()
     assert not engine_of(store).index._readers()
 
 

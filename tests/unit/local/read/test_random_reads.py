@@ -13,7 +13,6 @@ from kafkalite.api.store import engine_of
 from kafkalite.errors import CorruptRecordError, KafkaliteError, UnsupportedError
 from kafkalite.formats.records import batch, envelope, native, runs
 from kafkalite.local.read import table
-from kafkalite.system import lifecycle
 from tests.kit import independent_reader
 from tests.unit.local.read import hostile_kit
 
@@ -75,7 +74,7 @@ def test_reads_of_a_hostile_store_end_and_leave_no_trace(
                 with contextlib.suppress(*errors):
                     read.rows()
 
-        assert not lifecycle.is_own(engine_of(store).index.reading)
+        assert not engine_of(store).index.reading.is_own()
         for read in reads:
             assert read.rows() == read.expected
 

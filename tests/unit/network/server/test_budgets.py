@@ -56,7 +56,7 @@ def decoded(store: Store, monkeypatch: pytest.MonkeyPatch) -> list[Decoded]:
     def recorded(codec: int, *arguments: Any) -> bytes | memoryview:
         data = decompress(codec, *arguments)
         if codec:
-            decodings.append(Decoded(len(data), write._is_owned()))
+            decodings.append(Decoded(len(data), write.is_own()))
         return data
 
     monkeypatch.setattr(compression, "decompress", recorded)

@@ -1,6 +1,5 @@
 """The client library's consumer of one member: polling it, leaving the group, and lookups in the group."""
 
-import threading
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
@@ -36,6 +35,7 @@ from kafkalite.network.client.kafka.reader import (
     fetched,
 )
 from kafkalite.network.client.native import extensions
+from kafkalite.runtime import mutex
 from kafkalite.system import clock
 from kafkalite.system.clock import Deadline
 
@@ -65,7 +65,7 @@ class GroupClient:
         """A failure in a callback or an event. It must not pass through the library, so the fetch raises it later."""
         self.is_leaving = False
         self._is_polling = False
-        self._poll_lock = threading.RLock()
+        self._poll_lock = mutex.RLock()
         self._member_id = JOINING
 
     def poll(self, max_records: int, seconds: float) -> list[Any]:
