@@ -194,7 +194,8 @@ class Live:
             pace.record(monotonic() - started)
             outage.end()
         except Exception as error:  # noqa: BLE001  (neither an outage nor a bug may freeze every open page)
-            outage.fail(error)
+            if not self._is_stopping:  # A slow sample outlasts the block, and then finds the store closed.
+                outage.fail(error)
             is_expected = isinstance(error, kafkalite.KafkaliteError | OSError)
             self._error = str(error) if is_expected else repr(error)
         self._overdue_at = math.inf

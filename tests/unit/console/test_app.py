@@ -352,3 +352,24 @@ def test_hostile_records_give_small_responses(api: Api, shop: kafkalite.Store) -
     assert first["hit"]["text"] == "last: needle"
     assert deep["value"]["text"][:150] == "[" * 150
     assert len(json.dumps(api("dead_letters", topic="large"))) < 5000
+
+
+def test_a_sample_that_outlasts_the_console_logs_no_failure(shop, monkeypatch, caplog):
+    has_started = threading.Event()
+    may_continue = threading.Event()
+    take_sample = Sampler.sample
+
+    def slow_sample(sampler, now):
+        has_started.set()
+        may_continue.wait()
+        return take_sample(sampler, now)
+
+    monkeypatch.setattr(Sampler, "sample", slow_sample)
+    monkeypatch.setattr(live, "WAIT_SECONDS", 0)
+    with live.Live(shop) as metrics:
+        has_started.wait()
+    shop.close()
+    may_continue.set()
+    metrics._thread.join()
+
+    assert caplog.messages == []
