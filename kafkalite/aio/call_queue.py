@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar
 
 from kafkalite.aio.context import Context
 from kafkalite.errors import ClosedError, ConcurrentUseError
+from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import lifecycle
 from kafkalite.system.clock import Deadline
@@ -92,7 +93,7 @@ class CallQueue:
 
     def _reset(self) -> None:
         """Reset to no running call, initially and in a forked child, which has none of the parent's threads."""
-        self._changed = threading.Condition()
+        self._changed = mutex.Condition()
         """Guards `_queue`, `_unfinished_count` and `_has_runner`, and is notified when a call is queued."""
         self._queue: list[_QueuedCall] = []
         self._unfinished_count = 0

@@ -52,3 +52,18 @@ class RLock(_Mutex):
         """Returns whether the calling thread holds the lock."""
         self.is_native = type(inner).__module__ == "_thread"
         """Whether the lock is Python's own, rather than gevent's."""
+
+
+class Condition(_Mutex):
+    """Like `threading.Condition`, whose `with` block an interrupt can leave locked on any version of Python."""
+
+    __slots__ = ("notify", "notify_all", "wait", "wait_for")
+
+    def __init__(self) -> None:
+        inner = threading.RLock()
+        super().__init__(inner)
+        condition = threading.Condition(inner)
+        self.notify = condition.notify
+        self.notify_all = condition.notify_all
+        self.wait = condition.wait
+        self.wait_for = condition.wait_for

@@ -86,7 +86,7 @@ def test_no_guard_is_missing_or_needless() -> None:
 
 @pytest.mark.gate
 def test_an_interrupt_can_leave_no_lock_held() -> None:
-    plain_lock = re.compile(r"(?<!Condition\()threading\.R?Lock\b|from threading import .*Lock")
+    plain_lock = re.compile(r"threading\.(R?Lock|Condition)\b|from threading import .*(Lock|Condition)")
     modules = [path.relative_to(PACKAGE).as_posix() for path in PACKAGE.rglob("*.py")]
 
     with_plain_locks = [

@@ -4,12 +4,12 @@ One thread processes batches at a time, so items keep their order. Each item has
 """
 
 import asyncio
-import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from kafkalite.errors import ClosedError
+from kafkalite.runtime import mutex
 from kafkalite.system.loop.threads import COMMITS, Threads, call_in_loop
 
 MAX_BATCH_BYTES: Final = 16 * 1024 * 1024
@@ -40,7 +40,7 @@ class BatchQueue[T, R]:
 
     def reset(self) -> None:
         """Start empty. Call this in a forked child: the parent processes the items that were queued."""
-        self._guard = threading.Condition(threading.Lock())
+        self._guard = mutex.Condition()
         self._entries: deque[_Entry[T, R]] = deque()
         self._is_running = False
         """Whether a thread is processing batches, or has been asked to. `_guard` protects this and `_entries`."""

@@ -27,7 +27,7 @@ def is_free(lock):
 
 
 @pytest.mark.usefixtures("ctrl_c_raises")
-@pytest.mark.parametrize("kind", [mutex.Lock, mutex.RLock])
+@pytest.mark.parametrize("kind", [mutex.Lock, mutex.RLock, mutex.Condition])
 def test_an_interrupt_that_is_pending_when_the_lock_is_acquired(kind):
     lock = kind()
     is_held = threading.Event()
