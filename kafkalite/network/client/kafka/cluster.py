@@ -50,7 +50,7 @@ CONNECTING_SECONDS: Final = 0.5
 FAILOVER_SETTINGS: Final = {"api_version_request_timeout_ms": 3000, "socket_connection_setup_timeout_ms": 5000}
 """For a replicated store. While the library connects to a silent host, it tries no other."""
 OUTAGE_SETTINGS: Final[Mapping[str, Any]] = {"metadata_recovery_strategy": "none", "reconnect_backoff_max_ms": 1000}
-"""For a client that waits for a cluster to come up.
+"""For a client that waits for a cluster to come up, and for a transactional one.
 
 By default the library bootstraps again whenever all brokers are down. That resets its backoff, so it would connect 20
 times a second.
@@ -384,7 +384,7 @@ class KafkaCluster:
         self.outage.end()
         return result
 
-    def metadata(self, seconds: float = CALL_SECONDS, topic: str | None = None) -> Any:
+    def metadata(self, seconds: float, topic: str | None = None) -> Any:
         """Return the brokers that are online, and one topic or all topics, with their partitions."""
         admin = self.admin
         _listing.append(admin)
@@ -416,11 +416,14 @@ class KafkaCluster:
             return []
 
     def _renew_admin(self) -> None:
-        """Use a new client from now on: the old one remembers a group's coordinator even when that is gone."""
-        brokers = self._brokers()
-        if brokers or self.is_kafkalite:
+        """Use a new client from now on.
+
+        The old one remembers a group's coordinator even when that is gone. After a response without brokers, it may
+        also have forgotten every broker, and would never connect again.
+        """
+        if brokers := self._brokers():
             self._bootstrap_from(brokers)
-            self._admins[lifecycle.forks] = self.client(AdminClient)
+        self._admins[lifecycle.forks] = self.client(AdminClient)
 
     def refuse_replaced(self, topic: TopicState) -> None:
         """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. One request."""

@@ -72,7 +72,8 @@ class KafkaTopics:
 
     def names(self) -> list[str]:
         """Return the sorted names of all topics except Kafka's internal ones."""
-        return sorted(self._cluster.metadata().topics.keys() - set(INTERNAL_TOPICS))
+        metadata = self._cluster.with_retries(self._cluster.metadata)
+        return sorted(metadata.topics.keys() - set(INTERNAL_TOPICS))
 
     def get(self, name: str) -> TopicState:
         return self._describe(name, needs_settings=False)

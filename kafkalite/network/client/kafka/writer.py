@@ -10,6 +10,10 @@ one.
 Kafka forgets a transactional id that is idle for `transactional.id.expiration.ms`, and then refuses the next
 transaction, without storing anything. That one is repeated with a new claim, unless another producer has the id by now.
 
+After a response without brokers, a transactional client is stranded: librdkafka has forgotten every address. Its next
+transaction times out, and it is then replaced. A client that was only cut off is kept, because a new one would fence
+any producer that has taken over its id.
+
 A broker accepts any sequence from a producer that it does not know (KAFKA-15591). So if it refuses the first batch, as
 it does while it creates a partition, it may accept the second one. librdkafka concludes that both were stored, and
 reports the lost records as delivered, without offsets. Therefore a client sends its first record for a partition
@@ -45,7 +49,14 @@ from kafkalite.formats.records.native import Columns, HeaderTuple
 from kafkalite.model import GroupMetadata
 from kafkalite.network.client.connection import ClusterConnection
 from kafkalite.network.client.failure import PURGED, client_code, failure, unsupported
-from kafkalite.network.client.kafka.cluster import ConsumerClient, KafkaCluster, ProducerClient
+from kafkalite.network.client.kafka.cluster import (
+    FIRST_TRY_SECONDS,
+    NO_TOPIC,
+    OUTAGE_SETTINGS,
+    ConsumerClient,
+    KafkaCluster,
+    ProducerClient,
+)
 from kafkalite.network.client.kafka.hanging_calls import returns_within
 from kafkalite.network.client.kafka.member.member import KafkaMember
 from kafkalite.network.client.kafka.transactional_ids import is_claimed
@@ -57,6 +68,8 @@ POLL_SECONDS: Final = 0.002
 """The longest single wait for delivery reports. Another thread's records may keep the client busy."""
 STALL_SECONDS: Final = 5.0
 """The wait for delivery reports after which an outage is logged. The client retries by itself."""
+RECONNECT_SECONDS: Final = 5.0
+"""How long a transactional client may take to reconnect to a cluster that responds, before it counts as stranded."""
 MAX_MESSAGE_BYTES: Final = 1_000_000_000
 """The client's own limit, at its maximum: the topic's `max_message_bytes` decides."""
 TRANSACTION_TIMEOUT_MS: Final = 60_000
@@ -133,16 +146,18 @@ class _Client:
         if transactional_id is not None:
             client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
             # After a rebootstrap, librdkafka waits for a group coordinator that it has discarded (its issue 5511).
-            client_settings["metadata_recovery_strategy"] = "none"
+            client_settings |= OUTAGE_SETTINGS
 
         self.producer = cluster.client(ProducerClient, **client_settings)
+        self.transactional_id = transactional_id
         self._outage = cluster.outage
         self.forks = lifecycle.forks
         """The fork count when the client was created. A forked child has a higher one, and must not use the client."""
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
         self._fatal_error: KafkaError | None = None
-        self._is_transactional = transactional_id is not None
+        self.has_timed_out = False
+        """Whether its last transaction was aborted after a timeout."""
         self.is_fenced = False
         """Whether another producer has claimed its transactional id."""
         self.resolving = mutex.Lock()
@@ -298,7 +313,7 @@ class _Client:
 
     def root_cause(self) -> KafkaError | None:
         """Return why the library has failed this client or its open transaction, if it has."""
-        if not self._is_transactional:
+        if self.transactional_id is None:
             self._poll()
             return self._fatal_error
 
@@ -341,9 +356,27 @@ class TransactionalClients:
         for client in list(in_doubt):
             if client.forks == lifecycle.forks:
                 with client.resolving:
-                    if client in in_doubt:
+                    if client not in in_doubt:
+                        continue
+                    if self._is_stranded(client, deadline):
+                        self._new(client.transactional_id)  # A new claim ends the id's open transaction.
+                        client.is_broken = True
+                    else:
                         client.finish_commit(min(deadline.left(), TRANSACTION_TIMEOUT_MS / 1000), what)
-                        in_doubt.remove(client)
+                    in_doubt.remove(client)
+
+    def _is_stranded(self, client: _Client, deadline: Deadline) -> bool:
+        """Return whether the cluster responds, but not to this client."""
+        try:
+            self._connection.versions(min(deadline.left(), FIRST_TRY_SECONDS))
+        except KafkaliteError:
+            return False
+
+        try:
+            client.producer.list_topics(NO_TOPIC, timeout=RECONNECT_SECONDS)
+        except KafkaException:
+            return True
+        return False
 
     def run(self, work: Callable[[_Client], object], deadline: Deadline) -> None:
         """Call `work` with a client that is ready for a transaction, and again if its transactional id had expired."""
@@ -354,9 +387,12 @@ class TransactionalClients:
                 client = self._idle.pop()
             except IndexError:
                 client = self._new()
-            if client.is_broken and not self._is_fenced(client):
-                client = self._new()
             try:
+                if client.has_timed_out and self._is_stranded(client, deadline):
+                    client.is_broken = True
+                client.has_timed_out = False
+                if client.is_broken and not self._is_fenced(client):
+                    client = self._new()
                 try:
                     work(client)
                 except UnknownTransactionalIdError as error:
@@ -393,9 +429,10 @@ class TransactionalClients:
         """Return whether another producer is known to have claimed the transactional id."""
         return any(map(self._is_fenced, self._idle))
 
-    def _new(self) -> _Client:
+    def _new(self, transactional_id: str | None = None) -> _Client:
         """Create a client that is ready for transactions. That fences the earlier clients with its transactional id."""
-        client = _Client(self._cluster, self._settings, self._name or f"kafkalite-{disk.random_bytes(16).hex()}")
+        name = transactional_id or self._name or f"kafkalite-{disk.random_bytes(16).hex()}"
+        client = _Client(self._cluster, self._settings, name)
         try:
             client.producer.init_transactions(self._settings["max_block_ms"] / 1000)
         except KafkaException as error:
@@ -593,6 +630,7 @@ class KafkaWriter:
                 error = reason
         if isinstance(error, ProducerFencedError):
             client.is_fenced = True
+        client.has_timed_out = isinstance(error, KafkaTimeoutError | OutcomeUnknownError)
         if isinstance(error, OutcomeUnknownError):  # A record may be stored, but without a commit no reader sees it.
             return KafkaTimeoutError(f"{error}; nothing was committed")
         return error
