@@ -1,7 +1,10 @@
 """Signals on all platforms.
 
-Windows has only Ctrl-C and Ctrl-Break, which reach all processes of a console. Its `terminate` is a kill. And Ctrl-C
-does not end a wait for a lock or a socket there, so the main thread waits at most `WAIT_SECONDS` at a time.
+Windows has only Ctrl-C and Ctrl-Break, which reach all processes of a console. Its `terminate` is a kill.
+
+The main thread waits at most `WAIT_SECONDS` at a time, because Python runs a handler only once the wait has ended. On
+Windows, Ctrl-C does not end a wait for a lock or a socket. Elsewhere, a signal does not if it arrives just before the
+wait, or in another thread.
 """
 
 import contextlib

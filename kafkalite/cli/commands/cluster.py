@@ -132,7 +132,8 @@ def run(
     disk.raise_open_file_limit()
     host = Host(store, name, peers, etcd, secret, insecure=insecure, config=settings, make_uploader=backup)
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: host.stop())
+        # In a thread, because the handler may have interrupted the holder of a lock that `stop` needs.
+        signal.signal(number, lambda *_: threading.Thread(target=host.stop, name="kafkalite-stop").start())
 
     tls = None if secret is None else secret.for_clients
     monitoring_port = monitoring(host.members[name].host, http_port, tls, host.state, settings)

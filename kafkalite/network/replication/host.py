@@ -67,7 +67,7 @@ from kafkalite.storage.journal.replacement import locate
 from kafkalite.storage.journal.segment import JournalEnd
 from kafkalite.storage.journal.superblock import Superblock
 from kafkalite.storage.opening.marking import new_replica_id
-from kafkalite.system import descriptors, disk, health
+from kafkalite.system import descriptors, disk, health, signals
 from kafkalite.system.clock import Deadline, monotonic, sleep
 from kafkalite.system.locks import FREEING_TIMEOUT
 
@@ -716,7 +716,8 @@ class Host:
             on_start=self._server_watch.attach,
         )
         with self._open_port(me.host, me.port, start):
-            node.changed.wait()
+            while not node.changed.wait(signals.WAIT_SECONDS):
+                pass
             node.forwarded_handler = None
 
 
