@@ -29,6 +29,7 @@ from kafkalite.storage.journal.index_directory import IGNORE_EVERYTHING
 from kafkalite.storage.journal.own_files import IGNORE_FILE_NAME
 from kafkalite.storage.journal.place import resolve
 from kafkalite.storage.journal.superblock import SuperblockState as StoreState
+from kafkalite.system import disk
 from tests.integration.faults.world import EVENTS, assert_readers_agree
 from tests.kit.ledger import LEDGER
 from tests.kit.power import (
@@ -453,7 +454,9 @@ def put_beside(path: Path, cut: Cut) -> None:
     if not place.directory.is_dir():
         return
     if cut.index is not None or cut.leftover is not None:
-        place.index_directory.mkdir(exist_ok=True)
+        if not place.index_directory.is_dir():  # Through `disk`, so that a second cut knows of it.
+            disk.make_directory(place.index_directory)
+            disk.flush_directory(place.index_directory.parent)
         if not place.is_directory:  # This file is on disk before any other one is created beside it.
             (place.index_directory / IGNORE_FILE_NAME).write_bytes(IGNORE_EVERYTHING)
     if cut.index is not None:
