@@ -31,7 +31,8 @@ SHARE_PARTITION_KEY: Final = "g:BwcHBwcHBwcHBwcHBwcHBw:0"
 """A key for FindCoordinator: a group id, `UNKNOWN_ID` in Base64, and a partition."""
 CLOSED: Final = "the connection was closed"
 """Stands in for the response if the broker closes the connection."""
-PATIENCE_S: Final = 30.0
+PATIENCE_S: Final = 120.0
+"""On a busy machine, Kafka needs minutes for the 700 partitions of all scenarios, and one topic may wait for many."""
 RETRY_INTERVAL_S: Final = 0.02
 DAY_MS: Final = 86_400_000
 MAX_NAME_LENGTH: Final = 80
