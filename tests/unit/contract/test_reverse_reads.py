@@ -188,8 +188,16 @@ def cost_of_page(store: Store, depth: int, erased_count: int, options: dict[str,
     topic.delete_key("erased")
 
     calls = Counter[str]()
+    real_batch_of = frame.batch_of
+
+    def batch_of(*arguments):
+        """Count the batches that are found. With `--moves`, how many failed reads get this far varies."""
+        batch = real_batch_of(*arguments)
+        calls["batch_of"] += batch is not None
+        return batch
+
     with pytest.MonkeyPatch.context() as patch:
-        count_calls(patch, calls, frame, "batch_of")
+        patch.setattr(frame, "batch_of", batch_of)
         count_calls(patch, calls, index, "batch_row")
         count_calls(patch, calls, reverse, "_last_records")
         page = list(islice(topic.read(**options, reverse=True, until=depth + erased_count + 10), 20))
