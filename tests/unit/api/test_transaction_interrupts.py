@@ -7,6 +7,9 @@ from itertools import count
 from types import FrameType
 
 from kafkalite import Store, Transaction
+from tests.kit.garbage import _no_chance_collection
+
+__all__ = ["_no_chance_collection"]  # a fixture
 
 INTERRUPTED_MODULES = ("kafkalite.api.transaction", "kafkalite.api.enclosing", "kafkalite.system.lifecycle")
 

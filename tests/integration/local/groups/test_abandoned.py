@@ -13,8 +13,9 @@ from kafkalite.api.store import engine_of
 from kafkalite.system import clock, disk
 from tests.conftest import OpenStore
 from tests.kit import procs
+from tests.kit.garbage import _no_chance_collection
 from tests.kit.manual_clock import until
-from tests.unit.local.groups.kit import FIRST, PATIENCE_S, _no_chance_collection, topic
+from tests.unit.local.groups.kit import FIRST, PATIENCE_S, topic
 
 __all__ = ["_no_chance_collection", "topic"]  # fixtures
 

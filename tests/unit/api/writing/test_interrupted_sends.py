@@ -17,6 +17,9 @@ import pytest
 from kafkalite import Store, Topic
 from kafkalite.errors import ClosedError, OffsetConflictError, TransactionStateError
 from kafkalite.system import lifecycle
+from tests.kit.garbage import _no_chance_collection
+
+__all__ = ["_no_chance_collection"]  # a fixture
 
 pytestmark = pytest.mark.store("file", durability="none")
 

@@ -1,6 +1,5 @@
 """Helpers for the tests of consumer groups: filled topics, committed offsets, consumed records, and a group's calls."""
 
-import gc
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -93,12 +92,3 @@ def outside(group: Group) -> list[Callable[[], object]]:
 @pytest.fixture
 def topic(store: kafkalite.Store) -> Topic[Any, Any]:
     return filled(store)
-
-
-@pytest.fixture(autouse=True)
-def _no_chance_collection() -> Iterator[None]:
-    """Let the garbage collector run only where a test calls it."""
-    gc.collect()
-    gc.disable()
-    yield
-    gc.enable()

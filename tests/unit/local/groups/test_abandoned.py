@@ -7,8 +7,9 @@ import pytest
 
 import kafkalite
 from kafkalite import Topic
+from tests.kit.garbage import _no_chance_collection
 from tests.kit.manual_clock import ManualClock, until
-from tests.unit.local.groups.kit import _no_chance_collection, filled, topic
+from tests.unit.local.groups.kit import filled, topic
 
 __all__ = ["_no_chance_collection", "topic"]  # fixtures
 
