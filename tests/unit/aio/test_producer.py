@@ -300,6 +300,10 @@ async def test_unexpected_error_is_raised_and_leaves_the_producer_usable(
             works = producer.send(topic, b"1"), producer.send_many(topic, [b"2"]), topic.append(b"3")
             failed = await asyncio.gather(*works, return_exceptions=True)
             assert [getattr(error, "errno", None) for error in failed] == [errno.EMFILE] * 3
+        # Another attempt may have begun before the cause was gone. Its error reaches every task that is waiting.
+        await soon(lambda: not producer._scheduler._is_committing)
+        await turns(1)
+
         await producer.send(topic, b"4")
         assert sorted(await values(topic)) == [b"1", b"2", b"4"]  # type: ignore[type-var]  # no outcome was known
 
