@@ -19,7 +19,7 @@ import logging
 from bisect import bisect_left
 from collections.abc import Collection, Hashable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
@@ -102,6 +102,8 @@ class _PartitionState:
     refused_commits: int = 0
     slow_offset: int = -1
     """The last offset that was committed with the note of a slow call."""
+    later_notes: dict[int, str] = field(default_factory=dict)
+    """With order by key: the retry notes that wait until the earlier records are finished, by offset."""
 
     def reset_reruns(self) -> None:
         """Forget the reruns that have used no attempt, after progress or a failed attempt."""
@@ -288,7 +290,29 @@ class ConsumerWork:
             self._next_commit = Deadline(OUTAGE_SECONDS)
             return False
         self._order.record_commit()
+        self._commit_later_notes()
         return True
+
+    def _note_retry(self, taken: AttemptRecords, note: str, *, is_oldest: bool) -> None:
+        """Commit a record's retry note, or keep it until the record's offset can be committed."""
+        state = self._states.get(taken.partition)  # The partition may have moved while the record waited for its turn.
+        later_notes = {} if state is None else state.later_notes
+        if is_oldest:
+            later_notes.pop(taken.offset, None)
+            self._marks.annotate(taken.partition, taken.offset, note)
+        elif self._job.handling.orders_by_key:
+            later_notes[taken.offset] = note
+
+    def _commit_later_notes(self) -> None:
+        """Commit the retry notes of the records that have become the oldest, and forget those of finished ones."""
+        waiting = {partition: state for partition, state in self._states.items() if state.later_notes}
+        positions = self._order.positions() if waiting else {}
+        for partition in waiting.keys() & positions.keys():
+            state = waiting[partition]
+            position = positions[partition]
+            if position in state.later_notes:
+                self._marks.annotate(partition, position, state.later_notes[position])
+            state.later_notes = {offset: note for offset, note in state.later_notes.items() if offset > position}
 
     def _commit_mark(self, partition: Hashable, offset: int, metadata: str) -> None:
         self._try_commit({partition: offset}, {partition: metadata + self._timer.note_at(partition, offset)})
@@ -482,8 +506,8 @@ class ConsumerWork:
         else:
             # A higher count would tell the next pool that the record has run alone.
             self._mark(taken, min(history.crashes, MAX_CRASHES - 1))
-        if history is not NO_HISTORY and self._is_oldest(taken):
-            self._note_lost_worker(taken, history)
+        if history is not NO_HISTORY:
+            self._note_lost_worker(taken, history, is_oldest=self._is_oldest(taken))
 
         retention_ms = taken.fetched.source.topic.retention_ms
         attempt = Attempt(records, records[0], state.log_id, history.attempts + 1, turn, retention_ms)
@@ -508,12 +532,11 @@ class ConsumerWork:
         if history.due_ms > clock.boot_ms():
             is_oldest = self._is_oldest(taken)
             self._delay(taken, history.due_ms)
-            if is_oldest:
-                self._note_lost_worker(taken, history)
+            self._note_lost_worker(taken, history, is_oldest=is_oldest)
             return False
         return True
 
-    def _note_lost_worker(self, taken: AttemptRecords, history: History) -> None:
+    def _note_lost_worker(self, taken: AttemptRecords, history: History, *, is_oldest: bool) -> None:
         """Commit the retry note for an attempt that has ended its worker, which could not do that itself."""
         if history.exceeded_limit:
             note = retry_note.encode(history.attempts, f"a timeout after {history.exceeded_limit}")
@@ -521,7 +544,7 @@ class ConsumerWork:
             note = retry_note.encode(history.crashes, "a crash of its worker")
         else:
             return
-        self._marks.annotate(taken.partition, taken.offset, note)
+        self._note_retry(taken, note, is_oldest=is_oldest)
 
     def _isolate_failed_records(self, taken: AttemptRecords, histories: PartitionHistory) -> None:
         """Shorten a batch so that a record with a history starts an attempt. One that has failed runs by itself."""
@@ -735,8 +758,8 @@ class ConsumerWork:
             retry_or_discard(self, attempt, failure, self._job, self._link)
 
             # The history has this attempt only if it has counted, and another one follows.
-            if is_oldest and state.history.of(taken.offset).attempts == attempt.number:
-                self._marks.annotate(taken.partition, taken.offset, retry_note.encode(attempt.number, failure.kind))
+            if state.history.of(taken.offset).attempts == attempt.number:
+                self._note_retry(taken, retry_note.encode(attempt.number, failure.kind), is_oldest=is_oldest)
             return
 
         record = attempt.first_record

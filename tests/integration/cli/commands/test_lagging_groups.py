@@ -130,6 +130,20 @@ def test_a_retried_record_is_revealed(run: Run, location: str, kind: str, option
     assert (described["members"][0]["pid"] is None) == location.startswith("kafka://")
 
 
+def fail_before_the_first_ends(record: kafkalite.Record[Any, Any]) -> None:
+    if record.offset == 0:
+        time.sleep(0.5)
+    bill(record)
+
+
+def test_a_record_that_fails_while_an_earlier_one_runs_is_revealed(run: Run, location: str) -> None:
+    options = {"ordering": "key", "concurrency": 2}
+    with function(f"{__name__}:keep_failing", location, "fail_before_the_first_ends", options):
+        until(
+            lambda: "Offset 1 of orders-0 failed in attempt 1" in run("group", "describe", location, "billing").stdout
+        )
+
+
 @pytest.mark.parametrize(
     ("handler_name", "options", "error"),
     [("time_out", {"job_timeout": 1}, "a timeout after job_timeout=1"), ("crash", {}, "a crash")],
