@@ -77,7 +77,7 @@ TRANSACTION_TIMEOUT_MS: Final = 60_000
 VISIBLE_SECONDS: Final = 1.0
 """How long to wait until readers see a committed transaction. Another open transaction may hide it for longer."""
 NO_OFFSET: Final = -1
-"""The offset of a record whose delivery report has none, as with acks=0."""
+"""The offset of a record whose delivery report has none."""
 BATCH_OVERHEAD: Final = 61
 RECORD_OVERHEAD: Final = 32
 HEADER_OVERHEAD: Final = 10
@@ -130,7 +130,8 @@ class _Client:
     """A confluent-kafka producer of this process."""
 
     def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any], transactional_id: str | None = None) -> None:
-        acks = str(settings["acks"])
+        # With acks=0, only the delivery does not wait. The commit must, or a later write could overtake its records.
+        acks = "1" if str(settings["acks"]) == "1" else "all"
         timeout_ms = min(settings["delivery_timeout_ms"], TRANSACTION_TIMEOUT_MS if transactional_id else 2**31 - 1)
         client_settings = {
             "linger_ms": min(5, timeout_ms - 1),  # a flush ends it
@@ -138,7 +139,7 @@ class _Client:
             "queue_buffering_max_messages": 0,
             "message_timeout_ms": timeout_ms,
             "compression_type": settings["compression_type"],
-            "enable_idempotence": settings["enable_idempotence"] and acks in ("all", "-1"),
+            "enable_idempotence": settings["enable_idempotence"] and acks == "all",
             "acks": acks,
             "message_max_bytes": MAX_MESSAGE_BYTES,
             "allow_auto_create_topics": False,

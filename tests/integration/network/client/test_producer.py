@@ -1,5 +1,6 @@
 """Integration tests that extend `tests/unit/network/client/test_producer.py`."""
 
+import asyncio
 import time
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from kafkalite import KafkaTimeoutError, OutcomeUnknownError
 from kafkalite.errors import DeliveryError, SequenceError
 from kafkalite.network.protocol.apis.find_coordinator import Coordinator
 from kafkalite.network.protocol.error_codes import ErrorCode
-from kafkalite.network.server.apis import find_coordinator
+from kafkalite.network.server.apis import find_coordinator, produce
 from tests.conftest import OpenStore
 from tests.kit import procs
 from tests.kit.manual_clock import until
@@ -61,6 +62,25 @@ def test_appends_continue_after_the_cluster_lost_records(open_store: OpenStore, 
                     topic.append(b"3")
                 topic.append(b"4")
                 assert [record.value for record in topic.read()] == [b"0", b"4"]
+
+
+def test_a_direct_write_does_not_overtake_a_send_without_acks(served, plain, monkeypatch):
+    """They use different connections, and the broker is slow to read the first."""
+    real_checked = produce._checked
+    delays = [1.0]
+
+    async def checked_late(*arguments):
+        if delays:
+            await asyncio.sleep(delays.pop())
+        return await real_checked(*arguments)
+
+    monkeypatch.setattr(produce, "_checked", checked_late)
+    topic = plain.topic("t")
+    with plain.producer(acks=0) as producer:
+        producer.send(topic, b"created", key=b"a")
+        topic.append(None, key=b"a")
+
+    assert [record.value for record in served.topic("t").read()] == [b"created", None]
 
 
 def copy_on_request(url: str, max_block_ms: int) -> None:
