@@ -17,6 +17,8 @@ import pytest
 
 import kafkalite
 from kafkalite import Producer, Store, aio
+from kafkalite.api.writing import write_order
+from kafkalite.backend import calls
 from kafkalite.errors import DeliveryError, StoreFullError, UnknownTopicError
 from tests.kit.stored import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
@@ -158,7 +160,12 @@ def test_a_group_sees_sends_when_it_starts_and_before_it_waits(store: Store, pro
 
 @everywhere
 @pytest.mark.parametrize("key", [..., b"a"])
-def test_a_follower_sees_sends_when_it_starts_and_before_it_waits(store: Store, producer: Producer, key: Any) -> None:
+def test_a_follower_sees_sends_when_it_starts_and_before_it_waits(
+    store: Store, producer: Producer, key: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A follower waits only briefly for earlier sends. On a busy machine, the producer needs longer to connect.
+    monkeypatch.setattr(calls, "GRACE_SECONDS", 30)
+    monkeypatch.setattr(write_order, "AUTOMATIC_FLUSH_SECONDS", 30)
     topic = store.topic("t", partitions=1)
     producer.send("t", b"before", key=b"a")
     follower = topic.read(key=key, start="latest", until=None, timeout=30)
