@@ -135,7 +135,7 @@ class Place:
         self.topic_name = call.topic_name
         self.holds_back_groups = send_queue.producer._waits_for_acks
         self.producer_token = send_queue.producer._token
-        self.sender: int | None = None
+        self.sender: threading.Thread | None = None
         self.key = key
         self.value = value
         self.is_bulk_send = call.bulk_send is not None

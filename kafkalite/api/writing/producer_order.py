@@ -9,6 +9,7 @@ A producer is identified by its *token*, an object that does not keep it alive.
 
 from collections.abc import Mapping
 from contextvars import ContextVar
+from threading import Thread
 from types import MappingProxyType
 from typing import Final
 
@@ -29,7 +30,7 @@ def route_of(backend: Backend, topic_name: str) -> str:
     return f"{backend.admin.cluster_id()} {topic_name}"
 
 
-def sends_to_follow(backend: Backend, topic_name: str, token: object, thread: int | None) -> EarlierSends | None:
+def sends_to_follow(backend: Backend, topic_name: str, token: object, thread: Thread | None) -> EarlierSends | None:
     """Return the unstored sends that the caller has made to a topic through other producers, if there are any.
 
     The batches that `thread` has opened count too, because a thread may run its code in several contexts.
@@ -43,7 +44,7 @@ def sends_to_follow(backend: Backend, topic_name: str, token: object, thread: in
     def is_callers(send: Send) -> bool:
         if send.producer_token is token:
             return False
-        return send.producer_token is last_token or (thread is not None and send.sender == thread)
+        return send.producer_token is last_token or (thread is not None and send.sender is thread)
 
     earlier_sends = EarlierSends(backend, {topic_name: None}, is_callers)
     return earlier_sends if earlier_sends.are_pending() else None

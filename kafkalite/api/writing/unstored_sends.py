@@ -21,6 +21,7 @@ import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from threading import Thread
 from typing import Any, Final, Protocol
 
 from kafkalite.backend import calls
@@ -52,8 +53,11 @@ class Send(Protocol):
     """False with `acks=0`. Direct writes wait for the records in any case (`api.writing.write_order`)."""
     producer_token: object
     """Identifies the producer (`api.writing.producer_order`)."""
-    sender: int | None
-    """The thread that has sent the first record, or None with asyncio, whose tasks share a thread."""
+    sender: Thread | None
+    """The thread that has sent the first record, or None with asyncio, whose tasks share a thread.
+
+    Its id would not do: a send may outlive its thread, and a new thread then gets the same id.
+    """
 
     @property
     def cluster_id(self) -> str:

@@ -472,6 +472,23 @@ def test_another_threads_failure_does_not_stop_the_group(
     assert stage.committed() == len(INPUT)
 
 
+@only("file")
+@blocking_only("the test chooses the group's thread")
+def test_a_new_thread_is_not_taken_for_a_sender_that_has_ended(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The system gives it the same id."""
+    monkeypatch.setattr(unstored_sends, "ERROR_GRACE_SECONDS", 3600)
+    with stage.member() as group:
+        with ThreadPoolExecutor(1) as sender:
+            delivery = sender.submit(stage.failing_send).result()
+            stage.fail_sends()
+
+        with ThreadPoolExecutor(1) as reader:
+            assert reader.submit(lambda: [record.value for record in group.records(until="end")]).result() == INPUT
+        assert isinstance(delivery.exception(), UnknownTopicError)
+
+    assert stage.committed() == len(INPUT)
+
+
 @everywhere
 @blocking_only("the callback is a plain function")
 def test_a_commit_in_on_revoked_keeps_the_input_of_the_error_that_ends_the_block(stage: Stage) -> None:
