@@ -30,6 +30,8 @@ FAILOVER_SECONDS: Final = 0.5
 """How long `close` waits for a replica's clients to read their responses. Nobody may be able to write meanwhile."""
 LOGIN_CONNECTIONS: Final = 16
 """Additional connections for peers that are logging in. Their usernames decide whether they may replace another one."""
+MAX_ACCEPTS: Final = 100
+"""Clients that one iteration of the event loop accepts, as in asyncio's own servers."""
 
 
 class _Accepted(NamedTuple):
@@ -120,18 +122,29 @@ class SocketListener:
             self._loop.add_reader(self._socket, self._accept)
 
     def _accept(self) -> None:
-        """Accept one client, and start its task if there is room. The event loop calls this when one is waiting."""
+        """Accept the waiting clients. The event loop calls this when there is one.
+
+        With one client per iteration of a busy loop, the last ones would time out, and queue again. At the limit it is
+        only one, so that each has time to send a request before the next could replace it.
+        """
+        room = self._max_connections - len(self._streams)
+        for _ in range(max(1, min(room, MAX_ACCEPTS))):
+            if not self._accept_one():
+                return
+
+    def _accept_one(self) -> bool:
+        """Accept a client, and start its task if there is room. Return whether it was started."""
         try:
             # A socket must not get the descriptor of a closed stdin, stdout or stderr.
             fill_standard()
             accepted, peer = self._socket.accept()
-        except BlockingIOError, ConnectionAbortedError:  # the client has disconnected
-            return
+        except BlockingIOError, ConnectionAbortedError:  # nobody is waiting, or the client has disconnected
+            return False
         except OSError as error:  # no free descriptor
             rarely.warning("cannot accept a client for now: %s", str(error))
             self._loop.remove_reader(self._socket)
             self._loop.call_later(CHECK_SECONDS, self._listen)
-            return
+            return False
 
         settings = self._broker.settings
         max_bytes = settings["socket_request_max_bytes"]
@@ -141,7 +154,7 @@ class SocketListener:
         if not self._make_room(stream, peer[0]):
             rarely.warning("refused a connection from %s: max_connections=%s", peer, self._max_connections)
             accepted.close()
-            return
+            return False
 
         accepted.setblocking(False)
         # asyncio sets this option only for the sockets that it has created.
@@ -151,6 +164,7 @@ class SocketListener:
         self._streams[task] = stream
         self._peers[stream] = _Accepted(accepted, peer[0])
         task.add_done_callback(self._forget)
+        return True
 
     def _make_room(self, stream: RequestStream, host: str) -> bool:
         """Return whether a new connection fits, after closing another one if that is necessary and allowed."""

@@ -18,6 +18,7 @@ from kafkalite.network.protocol.apis.produce import PRODUCE
 from kafkalite.network.server.groups.classic_events import ClassicResponse
 from kafkalite.network.server.groups.classic_groups import ClassicGroups
 from tests.conftest import OpenStore
+from tests.kit.manual_clock import until
 from tests.kit.wire_client import WireClient
 from tests.unit.network.server.kit import BY_NAME, fetch_request, is_open, produce_request, sent
 
@@ -41,6 +42,26 @@ def test_small_responses_are_not_delayed(tmp_path: Path) -> None:
         (stream,) = server._listener._streams.values()
         accepted = stream.transport.get_extra_info("socket")
         assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
+def test_waiting_clients_are_accepted_together(tmp_path: Path) -> None:
+    """A busy event loop has few iterations. With one client in each, the last ones would time out."""
+    with kafkalite.serve(tmp_path / "shop.klite", port=0) as server, contextlib.ExitStack() as clients:
+        counts = []
+
+        def count() -> None:
+            counts.append(server.connection_count)
+            if counts[-1] < 30:
+                server._loop.call_soon(count)
+
+        def connect_while_the_loop_is_busy() -> None:
+            for _ in range(30):
+                clients.enter_context(socket.create_connection((server.host, server.port)))
+            count()
+
+        server._loop.call_soon_threadsafe(connect_while_the_loop_is_busy)
+        until(lambda: 30 in counts)
+        assert len(set(counts)) < 10
 
 
 def test_closing_the_store_closes_its_server(tmp_path: Path) -> None:
