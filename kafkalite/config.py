@@ -352,7 +352,7 @@ _WITH_EFFECT: Final = (
             "How keys are mapped to partitions: the same way as in Kafka's Java client."),
     Setting("producer", "acks", str | int, "all", ("all", "-1", "1", "0", -1, 1, 0),
             "When the delivery of a record is complete. With `'all'`, -1 or 1, it completes once the record is "
-            "committed; on Apache Kafka, 1 waits only for the leader. With 0, it does not wait for the commit."),
+            "committed. With 0, it does not wait for the commit."),
     Setting("group", "auto_offset_reset", str, "earliest", ("earliest", "latest", "error"),
             "Where a group starts in a partition without a committed offset (Kafka's default is latest), and where it "
             "continues, with a warning, if its next records were removed. With error, it raises instead of "

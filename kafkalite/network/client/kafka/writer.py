@@ -130,8 +130,6 @@ class _Client:
     """A confluent-kafka producer of this process."""
 
     def __init__(self, cluster: KafkaCluster, settings: Mapping[str, Any], transactional_id: str | None = None) -> None:
-        # With acks=0, only the delivery does not wait. The commit must, or a later write could overtake its records.
-        acks = "1" if str(settings["acks"]) == "1" else "all"
         timeout_ms = min(settings["delivery_timeout_ms"], TRANSACTION_TIMEOUT_MS if transactional_id else 2**31 - 1)
         client_settings = {
             "linger_ms": min(5, timeout_ms - 1),  # a flush ends it
@@ -139,13 +137,15 @@ class _Client:
             "queue_buffering_max_messages": 0,
             "message_timeout_ms": timeout_ms,
             "compression_type": settings["compression_type"],
-            "enable_idempotence": settings["enable_idempotence"] and acks == "all",
-            "acks": acks,
+            # Otherwise a retry could repeat records, or a later write overtake them. The producer's own `acks` only
+            # decides whether a delivery waits.
+            "enable_idempotence": True,
+            "acks": "all",
             "message_max_bytes": MAX_MESSAGE_BYTES,
             "allow_auto_create_topics": False,
         }
         if transactional_id is not None:
-            client_settings |= {"transactional_id": transactional_id, "enable_idempotence": True, "acks": "all"}
+            client_settings["transactional_id"] = transactional_id
             # After a rebootstrap, librdkafka waits for a group coordinator that it has discarded (its issue 5511).
             client_settings |= OUTAGE_SETTINGS
 
@@ -166,7 +166,6 @@ class _Client:
         self._batch_size: int = settings["batch_size"]
         self._limiting = mutex.Lock()
         """Held while records go to a topic whose `max_message_bytes` a full batch of the client would exceed."""
-        self._is_idempotent = client_settings["enable_idempotence"]
         self._started: set[tuple[bytes, int]] = set()
         """The destinations that have stored a record of this client, and therefore check its sequences."""
         self._starting = mutex.Lock()
@@ -176,7 +175,7 @@ class _Client:
     def send(self, appends: Sequence[_Sent]) -> None:
         """Produce records, and wait for all their delivery reports."""
         # Another thread may start a partition at any time. Its appends must stay in one list, to keep their order.
-        unstarted = {sent.destination for sent in appends} - self._started if self._is_idempotent else set()
+        unstarted = {sent.destination for sent in appends} - self._started
         ready_appends = [sent for sent in appends if sent.destination not in unstarted]
         waiting_appends = [sent for sent in appends if sent.destination in unstarted]
 
@@ -186,9 +185,8 @@ class _Client:
             self._produce_all([sent for sent in waiting_appends if not sent.errors])
         self._wait(appends)
 
-        if self._is_idempotent:
-            for sent in appends:
-                sent.require_offsets()
+        for sent in appends:
+            sent.require_offsets()
 
     def _start(self, appends: Sequence[_Sent]) -> None:
         """Deliver one record to each of these appends' partitions, unless another thread has done so by now."""

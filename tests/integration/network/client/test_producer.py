@@ -83,6 +83,24 @@ def test_a_direct_write_does_not_overtake_a_send_without_acks(served, plain, mon
     assert [record.value for record in served.topic("t").read()] == [b"created", None]
 
 
+@pytest.mark.parametrize("settings", [{}, {"acks": 1}, {"enable_idempotence": False}], ids=str)
+def test_a_retry_after_a_lost_response_stores_no_duplicate(served, plain, monkeypatch, settings):
+    real_confirmed = produce._confirmed
+    losses = ["the response is lost"]
+
+    def confirmed_in_vain(batch, outcome, request, call):
+        if losses:
+            call.stream.drop(losses.pop())
+        return real_confirmed(batch, outcome, request, call)
+
+    monkeypatch.setattr(produce, "_confirmed", confirmed_in_vain)
+    with plain.producer(**settings) as producer:
+        producer.send(plain.topic("t"), b"once")
+
+    assert not losses
+    assert [record.value for record in served.topic("t").read()] == [b"once"]
+
+
 def copy_on_request(url: str, max_block_ms: int) -> None:
     """For each line of input, commit a record and an offset of the group that it names, and print the outcome."""
     with (
