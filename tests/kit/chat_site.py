@@ -18,6 +18,8 @@ from tests.kit.procs import Child, is_running
 EXAMPLE = Path(__file__).parents[2] / "examples" / "chat"
 PAGES_PER_USER = 5
 """A browser opens six connections to a site, and a reload needs one of them."""
+HEALTH_CHECK_S = 60
+"""How long uvicorn waits for a worker's response. It notices a worker that dies during a check only after that time."""
 HIDE_ANSWER = "addEventListener('load', () => document.querySelector('#answer')?.toggleAttribute('hidden'))"
 """Drawing 50 pages without a GPU would take more than two cores."""
 
@@ -49,12 +51,12 @@ def workers_of(parent: Child) -> list[int]:
 def running(directory: Path) -> Iterator[Site]:
     """Start the commands of the example's README."""
     tasks_command = [sys.executable, "-m", "kafkalite", "tasks", "run", "chat:tasks", "--workers=2", "--concurrency=50"]
-    web_command = [sys.executable, "-m", "uvicorn", "main:web", "--workers=2", "--timeout-worker-healthcheck=60"]
+    web_command = [sys.executable, "-m", "uvicorn", "main:web", "--workers=2"]
     port = reserve_port()
 
     with (
         Child(tasks_command, cwd=directory) as tasks,
-        Child([*web_command, f"--port={port}"], cwd=directory) as web,
+        Child([*web_command, f"--timeout-worker-healthcheck={HEALTH_CHECK_S}", f"--port={port}"], cwd=directory) as web,
     ):
         until(lambda: _count_started_workers(web) == 2, "two web workers run")
         until(lambda: reachable(port), "the port is open")

@@ -11,7 +11,7 @@ import pytest
 
 import kafkalite
 from tests.kit import budget, chat_site
-from tests.kit.forks import until
+from tests.kit.forks import PATIENCE_S, until
 from tests.kit.procs import Child
 
 STREAMS = budget.size(10, release=50)
@@ -38,7 +38,7 @@ async def generate(prompt):
 
 
 def kill_older_worker(supervisor: Child) -> None:
-    until(lambda: len(chat_site.workers_of(supervisor)) == 2, "two workers")
+    until(lambda: len(chat_site.workers_of(supervisor)) == 2, "two workers", chat_site.HEALTH_CHECK_S + PATIENCE_S)
     os.kill(chat_site.workers_of(supervisor)[0], signal.SIGKILL)
 
 
