@@ -198,7 +198,8 @@ def run(store: Any, scenario: Callable[[Any], None]) -> None:
     with gevent.Timeout(PATIENCE), store:
         scenario(store)
         gevent.sleep(0.05)
-    assert max(map(float.__sub__, ticks[1:], ticks, strict=False)) < MAX_STALL
+    stall = max(map(float.__sub__, ticks[1:], ticks, strict=False))
+    assert stall < MAX_STALL, f"no other greenlet ran for {stall:.1f} s"
 
 
 def main(steps: list[str], scenario: str) -> None:

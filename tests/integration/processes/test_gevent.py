@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
+from tests.kit.power import scratch
 
 APP = Path(__file__).with_name("gevent_app.py")
 PATCHED_LAST = "import connect patch"
@@ -33,9 +34,11 @@ SAMPLE = set(zip(itertools.cycle(STARTS), SCENARIOS))
 @pytest.mark.parametrize(
     ("start", "scenario"), [case if case in SAMPLE else pytest.param(*case, marks=pytest.mark.full) for case in CASES]
 )
-def test_greenlets_run_while_kafkalite_waits(tmp_path: Path, start: str, scenario: str) -> None:
-    command = [sys.executable, str(APP), str(tmp_path), start, scenario]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+def test_greenlets_run_while_kafkalite_waits(start: str, scenario: str) -> None:
+    # The store is in memory, because a flush blocks all greenlets, and on a busy disk it would count as a stall.
+    with scratch() as directory:
+        command = [sys.executable, str(APP), str(directory), start, scenario]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
     assert done.returncode == 0, done.stderr
     # Newer Pythons and gevent complain about a fork with threads, but no traceback may pass through kafkalite.
     assert str(Path(kafkalite.__file__).parent) not in done.stderr
