@@ -347,6 +347,11 @@ _before_fork_hooks: Final[list[Action]] = []
 _child_hooks: Final[list[Action]] = []
 _child_resets: Final[dict[int, tuple["weakref.ref[object]", Callable[[object], object]]]] = {}
 """The methods from `reset_in_child`, each as a weak reference to its object and its plain function."""
+_kept_for_fork: Final[dict[int, list[object]]] = {}
+"""Those objects, by the identity of the forking thread.
+
+Otherwise the child's garbage collector could finalize one before its reset, and close what belongs to the parent.
+"""
 
 
 def at_fork(*, before: Action = do_nothing, in_child: Action) -> None:
@@ -404,10 +409,11 @@ def _prepare_fork() -> None:
     notice_fork()
     for hook in _before_fork_hooks:
         hook()
+    _kept_for_fork[threading.get_ident()] = [reference() for reference, _ in _child_resets.copy().values()]
 
 
 def _release_fork_locks() -> None:
-    """Release the locks that this thread took with `hold_for_fork`. This is safe to repeat after an interruption."""
+    """Release the locks and objects that this thread held for a fork. This is safe to repeat after an interruption."""
     entries = _held_for_fork.get(threading.get_ident(), [])
     for lock, owner in reversed(entries):
         if lock.is_own():
@@ -415,6 +421,7 @@ def _release_fork_locks() -> None:
                 owner.is_held = False
             lock.release()
     _held_for_fork.pop(threading.get_ident(), None)
+    _kept_for_fork.pop(threading.get_ident(), None)
 
 
 def _start_child(*, is_unprepared: bool = False) -> None:

@@ -45,6 +45,23 @@ for child_queries in (False, True) * 3:
     assert os.wait()[1] == 0
 """
 
+GARBAGE = """
+import gc, os, signal, sys
+
+gc.disable()
+os.register_at_fork(after_in_child=lambda: (signal.alarm(30), gc.collect()))  # before kafkalite's own hook
+
+import kafkalite
+
+with kafkalite.connect(sys.argv[1]) as store:
+    cycle = [store.sql("EXPLAIN SELECT 1"), store.sql("SELECT * FROM duckdb_settings()")]
+    cycle.append(cycle)
+    del cycle
+    if os.fork() == 0:
+        os._exit(0)
+    assert os.wait()[1] == 0
+"""
+
 pytestmark = [pytest.mark.full, pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")]
 
 
@@ -67,5 +84,11 @@ def test_parent_and_child_query_and_exit(tmp_path):
 )
 def test_a_child_exits_while_its_parent_holds_a_result(tmp_path, query, read_count):
     command = [sys.executable, "-W", "ignore", "-c", HOLDER, tmp_path / "shop.klite", query, str(read_count)]
+
+    assert subprocess.run(command, timeout=100, check=False).returncode == 0
+
+
+def test_a_child_survives_collecting_a_result_that_its_parent_dropped(tmp_path):
+    command = [sys.executable, "-W", "ignore", "-c", GARBAGE, tmp_path / "shop.klite"]
 
     assert subprocess.run(command, timeout=100, check=False).returncode == 0
