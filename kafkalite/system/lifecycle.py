@@ -373,6 +373,11 @@ def reset_in_child(reset: Action) -> None:
     _child_resets[key] = (weakref.ref(reset.__self__, unregister), reset.__func__)
 
 
+def leak_in_child(resource: object) -> None:
+    """Never finalize an object in a forked child, where that would wait for threads that do not exist."""
+    reset_in_child(MethodType(keep_forever, resource))
+
+
 def hold_for_fork(lock: mutex.RLock, owner: _LockOwner | None = None) -> None:
     """Hold a lock until the fork is over, and set `owner.is_held` meanwhile. Call it from a `before` function."""
     entries = _held_for_fork.setdefault(threading.get_ident(), [])

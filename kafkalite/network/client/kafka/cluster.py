@@ -124,13 +124,6 @@ def _let_clients_connect() -> None:
             clock.sleep(min(deadline.left(), CONNECTING_SECONDS))
 
 
-def _leak_clients() -> None:
-    """Keep the parent's clients alive in a forked child: deleting one would wait for threads that do not exist."""
-    for client in list(_clients):
-        lifecycle.keep_forever(client)
-    _clients.clear()
-
-
 def _destroy_admins() -> None:
     """At exit, destroy the clients that tracebacks and cycles still hold, but do not wait for daemon threads."""
     for client in list(_clients):
@@ -138,7 +131,7 @@ def _destroy_admins() -> None:
             client.destroy()
 
 
-lifecycle.at_fork(before=_let_clients_connect, in_child=_leak_clients)
+lifecycle.at_fork(before=_let_clients_connect, in_child=_clients.clear)
 lifecycle.after_stores_close.append(_destroy_admins)
 
 
@@ -210,6 +203,7 @@ class KafkaCluster:
             description += f": group {settings['group_id']!r}"
         leader = None if self.server is None else self.server.leader
         vars(client).update(description=description, leader=leader)
+        lifecycle.leak_in_child(client)
         _clients.add(client)
         _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client

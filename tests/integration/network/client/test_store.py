@@ -55,6 +55,26 @@ with kafkalite.connect(sys.argv[1]) as cluster:
         os.waitpid(os.fork() or os._exit(0), 0)
     print(slept)
 """
+FORKING_WITH_GARBAGE = """
+import gc, os, signal, sys
+
+gc.disable()
+os.register_at_fork(after_in_child=lambda: (signal.alarm(30), gc.collect()))  # before kafkalite's own hook
+
+import kafkalite
+
+def drop_clients():
+    cluster = kafkalite.connect(sys.argv[1])
+    orders = cluster.topic("orders", value=str)
+    orders.append("parent")
+    records = orders.read(until=None)
+    next(records)
+    cycle = [cluster, records]
+    cycle.append(cycle)
+
+drop_clients()
+print(os.waitpid(os.fork() or os._exit(0), 0)[1])
+"""
 
 
 def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.Server) -> None:
@@ -70,6 +90,13 @@ def test_a_forked_child_reconnects(server: kafkalite.Server, cluster: kafkalite.
     assert done.stdout == "0\n", done.stderr
     assert done.returncode == 0, done.stderr
     assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "producer", "child"]
+
+
+@pytest.mark.full
+def test_a_child_survives_collecting_clients_that_its_parent_dropped(server: kafkalite.Server) -> None:
+    program = [sys.executable, "-c", FORKING_WITH_GARBAGE, f"kafka://{server.bootstrap}"]
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
+    assert done.stdout == "0\n", done.stderr
 
 
 @pytest.mark.full
