@@ -85,6 +85,9 @@ class Session:
         self._lock = mutex.RLock()
         """Held during each `Call`. It is reentrant, because rebalance callbacks may commit and seek."""
 
+        # A child that continued the run would repeat its parent's records, and on a local store move its position.
+        lifecycle.reset_in_child(self.interrupt)
+
     def join(self, *, is_worker: bool) -> None:
         """Begin a membership."""
         subscription = self.subscription

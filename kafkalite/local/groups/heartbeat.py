@@ -78,12 +78,7 @@ class HeartbeatService:
         lifecycle.reset_in_child(self._reset_in_child)
 
     def _reset_in_child(self) -> None:
-        """Forget the parent's members in a forked child.
-
-        Interrupt their deliveries first: continuing one would write positions to the file of the parent's member.
-        """
-        for member in self._members:
-            member.interrupt()
+        """Forget the parent's members in a forked child."""
         self._lock = mutex.Lock()
         self._members = []
         self._is_scheduled = False

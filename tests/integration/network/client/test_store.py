@@ -75,6 +75,37 @@ def drop_clients():
 drop_clients()
 print(os.waitpid(os.fork() or os._exit(0), 0)[1])
 """
+FORKING_IN_A_GROUP = """
+import asyncio, os, sys, kafkalite
+
+def fork_and_read(next_record):
+    print("parent", next_record().offset, flush=True)
+    if not os.fork():
+        try:
+            print("child", next_record().offset, flush=True)
+        except kafkalite.errors.ForkedError:
+            print("child refused", flush=True)
+        os._exit(0)
+    os.wait()
+    print("parent", next_record().offset, flush=True)
+
+with kafkalite.connect(sys.argv[1]) as cluster, cluster.consumer_group("blocking", "orders") as group:
+    fork_and_read(iter(group).__next__)
+
+async def read_with_asyncio():
+    async with kafkalite.aio.connect(sys.argv[1]) as cluster, cluster.consumer_group("asyncio", "orders") as group:
+        records = aiter(group)
+        parent, loop = os.getpid(), asyncio.get_running_loop()
+
+        def next_record():
+            if os.getpid() == parent:
+                return asyncio.run_coroutine_threadsafe(anext(records), loop).result()
+            return asyncio.run(anext(records))
+
+        await asyncio.to_thread(fork_and_read, next_record)
+
+asyncio.run(read_with_asyncio())
+"""
 
 
 def test_a_fork_gives_a_new_client_time_to_look_up_addresses(server: kafkalite.Server) -> None:
@@ -90,6 +121,16 @@ def test_a_forked_child_reconnects(server: kafkalite.Server, cluster: kafkalite.
     assert done.stdout == "0\n", done.stderr
     assert done.returncode == 0, done.stderr
     assert [record.value for record in cluster.topic("orders", value=str).read()] == ["parent", "producer", "child"]
+
+
+@pytest.mark.full
+def test_a_forked_child_gets_no_record_that_its_parents_group_has_fetched(
+    server: kafkalite.Server, cluster: kafkalite.Store
+) -> None:
+    cluster.topic("orders").append_many([b"tea"] * 100)
+    program = [sys.executable, "-c", FORKING_IN_A_GROUP, f"kafka://{server.bootstrap}"]
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=60)
+    assert done.stdout == "parent 0\nchild refused\nparent 1\n" * 2, done.stderr
 
 
 @pytest.mark.full
