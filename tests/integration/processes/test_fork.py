@@ -166,7 +166,7 @@ def parent_with_things_open(path: Path, acks: Path) -> None:
             producer.flush(5)
             assert not any(delivery.done() for delivery in pending)
             done = producer.send(topic, history.value(3, 1, 0, 1, 20), key=b"3.0").result(60)
-            assert topic.tail(1)
+            assert (done.partition, done.offset) in [(record.partition, record.offset) for record in topic.tail(1)]
             AckFile(acks).append(3, 1, 1, done.partition, done.offset, done.offset + 1)
             producer.close()
 
