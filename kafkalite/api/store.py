@@ -70,7 +70,8 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     """An open store, returned by `kafkalite.connect`. It is a context manager, and is thread-safe.
 
     Stores that a process opens at the same path share one engine. A store keeps working in a forked child, and can be
-    pickled for a spawned one. Closing it closes the producers, transactions and groups created from it.
+    pickled for a spawned one. Over `kafka://`, prefer spawning: a child that is forked while the Kafka client looks up
+    an address can never connect. Closing a store closes the producers, transactions and groups created from it.
 
     Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
     or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
