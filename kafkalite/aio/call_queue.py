@@ -24,7 +24,7 @@ from kafkalite.aio.context import Context
 from kafkalite.errors import ClosedError, ConcurrentUseError
 from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import do_nothing
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import COMMITS, DedicatedThread, outcome
 from kafkalite.system.loop.waiting import NothingYet
@@ -89,7 +89,7 @@ class CallQueue:
         self._name = name
         self._pool = pool
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         """Reset to no running call, initially and in a forked child, which has none of the parent's threads."""

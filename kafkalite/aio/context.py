@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from kafkalite.api import store as sync
 from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, in_this_context, outcome
 from kafkalite.system.loop.waiting import LogWatcher
@@ -44,7 +44,7 @@ class Context:
         """The storage engine of a local store, or None for a connection."""
 
         self._reset()
-        lifecycle.reset_in_child(self._after_fork)
+        forking.reset_in_child(self._after_fork)
 
     def _reset(self) -> None:
         """Set up the state that a forked child cannot inherit."""
@@ -58,7 +58,7 @@ class Context:
 
     def check_open(self) -> None:
         """Raise `ClosedError` unless the store is open."""
-        lifecycle.notice_fork()
+        forking.notice_fork()
         if self.is_closed:
             raise ClosedError(f"the store {self.backend.location} is closed: open it again with aio.connect()")
 

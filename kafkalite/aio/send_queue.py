@@ -32,7 +32,7 @@ from kafkalite.errors import ClosedError, KafkaliteError, KafkaTimeoutError
 from kafkalite.model import Record
 from kafkalite.runtime import interrupts, mutex
 from kafkalite.runtime.generators import copy_context_with_blocks
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
@@ -234,7 +234,7 @@ class SendQueue:
         self.is_closing = False
         """Whether the asyncio producer's `close` is waiting for the last sends."""
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         """Start without sends. A forked child calls this too: the parent stores those."""

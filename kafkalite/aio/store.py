@@ -44,7 +44,7 @@ from kafkalite.model import Position, Progress, Raw, Record, Until
 from kafkalite.reports import BackupReport, CheckReport, CompactReport
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.scalars import accepts_numpy
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.loop.batching import BatchQueue
 from kafkalite.system.loop.threads import MAINTENANCE, Threads, call_in_loop, outcome
 from kafkalite.system.loop.waiting import nothing_yet
@@ -93,7 +93,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         self, commit_all: Callable[[Sequence[Commit]], Sequence[BaseException | None]]
     ) -> BatchQueue[Commit, None]:
         queue: BatchQueue[Commit, None] = BatchQueue(commit_all, self._context.threads)
-        lifecycle.reset_in_child(queue.reset)
+        forking.reset_in_child(queue.reset)
         # Closing the blocking store commits what is still queued, whoever closes it.
         sync.close_with(self._sync, queue)
         return queue

@@ -37,7 +37,7 @@ from kafkalite.model import Record, TopicPartition
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.runtime.scalars import accepts_numpy
-from kafkalite.system import lifecycle
+from kafkalite.system import exiting, forking, lifecycle
 from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
@@ -104,10 +104,10 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
     def __del__(self) -> None:
         # The attributes are missing if `__init__` has raised.
         session = getattr(self, "_session", None)
-        if session is not None and session.member is not None and session.forks == lifecycle.forks:
+        if session is not None and session.member is not None and session.forks == forking.forks:
             # The background thread closes a leaked group, and a callback could block it.
             session.on_revoked = None
-            lifecycle.leaked(self, self.close)
+            exiting.leaked(self, self.close)
 
     def __repr__(self) -> str:
         status = "" if self._session.member else ", not entered"

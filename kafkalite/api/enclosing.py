@@ -22,7 +22,7 @@ from typing import Any, Final, Protocol
 
 from kafkalite.errors import TransactionStateError
 from kafkalite.runtime import generators
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 
 AFTER_THE_TRANSACTION: Final = "call it after the transaction"
 """The advice for a write that a transaction has no method for."""
@@ -82,11 +82,11 @@ class Scope:
     def begin(self, transaction: object) -> None:
         """Become active. The scope still encloses no code until a context enters it."""
         self.transaction = transaction
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
 
     def is_active(self) -> bool:
         """Return whether the scope has begun and not ended. A forked child is outside its parent's scopes."""
-        return self._forks == lifecycle.forks
+        return self._forks == forking.forks
 
     def enter(self, caller: FrameType | None = None) -> None:
         """Enclose the current context. `caller` is the frame that has called `__enter__`."""

@@ -38,7 +38,7 @@ from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Ran
 from kafkalite.formats.records.limits import DECODED_HEADER_BYTES, record_size
 from kafkalite.formats.records.native import with_key
 from kafkalite.runtime import mutex
-from kafkalite.system import background, clock, greenlets, lifecycle
+from kafkalite.system import background, clock, forking, greenlets, lifecycle, main_thread
 from kafkalite.system.wakeup import MAX_SLEEP, NO_LOGS, POLL_SLEEP, Wait
 
 T = TypeVar("T")
@@ -57,7 +57,7 @@ _scans: Final = WeakValueDictionary[object, "Scan"]()
 _locks: Final = defaultdict[int, mutex.RLock](mutex.RLock)
 """The lock that guards the offsets of all scans and followers. Its holder does no I/O.
 
-The key is `lifecycle.forks`, so that a forked child gets a new lock: a thread of the parent may have held the old one.
+The key is `forking.forks`, so that a forked child gets a new lock: a thread of the parent may have held the old one.
 """
 
 
@@ -137,7 +137,7 @@ class Scan:
         A remote reader also calls this as its `Wait`, because its `take` may outlast the timeout.
         """
         # Without the lock, a follower could join between the test and the closing.
-        with _locks[lifecycle.forks]:
+        with _locks[forking.forks]:
             if self.is_closed or not self.followers or self._topic.partition_count != self._partition_count:
                 self.is_closed = True
                 raise StopIteration
@@ -160,7 +160,7 @@ class Scan:
 
         offsets = fetched.columns.offsets
         keys = fetched.columns.keys
-        with _locks[lifecycle.forks]:
+        with _locks[forking.forks]:
             if self.is_closed:
                 return  # The followers may already have joined another scan.
 
@@ -212,7 +212,7 @@ class Scan:
         return any(self.positions[partition] < log_start for partition, (log_start, _) in bounds.items())
 
     def _wake_all(self, error: Exception | None = None) -> None:
-        with _locks[lifecycle.forks]:
+        with _locks[forking.forks]:
             for follower in chain.from_iterable(self.followers.values()):
                 if error is not None:
                     follower.error = error
@@ -245,7 +245,7 @@ class KeyFollower:
         self._key = source.only_key or b""
         self._wait = wait
         self._partition_of = partition_of
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
 
         self._due_starts: dict[int, int] = {}
         """By partition, the first offset that is due. A partition in which nothing is due has no entry."""
@@ -367,7 +367,7 @@ class KeyFollower:
         """Return whether `take` would wait. A caller that does its own waiting must set `wakers` before it asks."""
         if self._reader or self._current_ranges or self._due_starts or self.error:
             return False
-        return not self._scan.is_closed and not self._handle.is_closed and self._forks == lifecycle.forks
+        return not self._scan.is_closed and not self._handle.is_closed and self._forks == forking.forks
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
         """Return the next records, passed through `decode`. Raises StopIteration if none arrive within `timeout`."""
@@ -384,7 +384,7 @@ class KeyFollower:
         """Do the work of `take`. Each pass of the loop does the most urgent thing, until there are records."""
         needs_final_check = not self._backend.is_remote
         while True:
-            if self._forks != lifecycle.forks:
+            if self._forks != forking.forks:
                 raise errors.ForkedError("this iterator belongs to the parent process: read again in the child")
             self._handle.check_open()
 
@@ -472,7 +472,7 @@ class KeyFollower:
         lifecycle.before_waiting(self.wake)
 
         # The main thread sleeps only briefly, because on Windows, Ctrl-C does not interrupt the wait for a lock.
-        is_main_thread = threading.get_ident() == lifecycle.main.ident
+        is_main_thread = threading.get_ident() == main_thread.main.ident
         max_sleep = MAX_SLEEP if is_main_thread else background.MAX_WAIT_SECONDS
         # Test only after setting `wakers`, so that no wake-up is lost.
         if not is_ready():

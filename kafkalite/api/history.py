@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from kafkalite.backend.protocols import Backend, Fetched, KeyPage, KeyRange, Source
 from kafkalite.errors import CorruptRecordError, ForkedError, KafkaliteError
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ class KeyReader:
         self._backend = backend
         self._source = source
         self.key = key_range.key
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
 
         if page is None:
             page = backend.history(source, key_range)
@@ -38,7 +38,7 @@ class KeyReader:
 
     def take(self, decode: Callable[[Fetched], T], timeout: float | None) -> T:  # noqa: ARG002  (it never waits)
         """Return the next records, passed through `decode`. Raises StopIteration after the last page."""
-        if self._forks != lifecycle.forks:
+        if self._forks != forking.forks:
             raise ForkedError("this iterator belongs to the parent process: read again in the child")
 
         while not self._pending:

@@ -21,7 +21,7 @@ from kafkalite.errors import CorruptRecordError, ForkedError, OffsetOutOfRangeEr
 from kafkalite.formats.records.native import Columns
 from kafkalite.model import Until
 from kafkalite.runtime.noop import always
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait
 
@@ -190,11 +190,11 @@ class ReverseReader:
         self._wait = wait
         self._needs_start = needs_start
         self._pending: deque[Fetched] = deque()
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
 
     def take[T](self, decode: Callable[[Fetched], T], timeout: float | None) -> T:  # noqa: ARG002  (it never waits)
         """Return the next records, passed through `decode`. Raises StopIteration after the oldest one."""
-        if self._forks != lifecycle.forks:
+        if self._forks != forking.forks:
             raise ForkedError("this iterator belongs to the parent process: read again in the child")
 
         while not self._pending:

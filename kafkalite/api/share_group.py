@@ -44,7 +44,7 @@ from kafkalite.runtime import mutex
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.runtime.scalars import accepts_numpy
-from kafkalite.system import lifecycle
+from kafkalite.system import exiting, forking, lifecycle
 from kafkalite.system.backoff import Backoff
 from kafkalite.system.clock import Deadline, check_timeout
 
@@ -141,7 +141,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
     def __del__(self) -> None:
         if not getattr(self, "_closed", True) and self._is_entered and self._acquisitions.is_usable:
-            lifecycle.leaked(self, self.close)
+            exiting.leaked(self, self.close)
 
     def close(self) -> None:
         """Write the acknowledgements, release all other records, and leave the group. Later calls do nothing.
@@ -189,7 +189,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         self._acquisitions.is_stopped = value
 
     def _check_open(self) -> None:
-        if self._acquisitions.forks != lifecycle.forks:
+        if self._acquisitions.forks != forking.forks:
             raise ForkedError(
                 f"the share group {self.group_id!r} belongs to the parent process: create another one in the child"
             )

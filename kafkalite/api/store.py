@@ -43,7 +43,7 @@ from kafkalite.runtime.log import plural
 from kafkalite.runtime.scalars import plain_parts
 from kafkalite.storage.cleaner.scheduler import cleaner_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import lifecycle
+from kafkalite.system import exiting, lifecycle
 from kafkalite.system.access import FileAccess
 from kafkalite.system.clock import Deadline, check_timeout
 from kafkalite.system.wakeup import Wait
@@ -81,7 +81,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         self._warns_if_leaked = True
         self._backend = handle.backend
         self._handle = handle
-        lifecycle.closed_at_exit.add(self)
+        exiting.closed_at_exit.add(self)
 
     def __repr__(self) -> str:
         suffix = ", closed" if self._handle.is_closed else ""
@@ -113,7 +113,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     def __del__(self) -> None:
         # `_handle` is missing if the constructor has raised.
         if hasattr(self, "_handle") and not self._handle.is_closed:
-            lifecycle.leaked(self, self.close, warns=self._warns_if_leaked)
+            exiting.leaked(self, self.close, warns=self._warns_if_leaked)
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The opener is a function that can be pickled, and opens the same store in another process.
@@ -790,7 +790,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         if handle.is_closed:
             return
         handle.is_closed = True
-        lifecycle.closed_at_exit.discard(self)
+        exiting.closed_at_exit.discard(self)
 
         # The stack closes everything even if one `close` raises, in reverse order: groups, the other children, the
         # writer, and the backend. Groups come first because their callbacks may use producers, and because an aborted
@@ -802,7 +802,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
                 stack.callback(child.close)
 
 
-def _is_group(child: lifecycle.Closable) -> bool:
+def _is_group(child: exiting.Closable) -> bool:
     """Recognize a consumer group or a share group without importing its class."""
     return hasattr(child, "group_id")
 
@@ -884,6 +884,6 @@ def check_writable(store: Store) -> None:
     store._handle.check_writable()
 
 
-def close_with(store: Store, resource: lifecycle.Closable) -> None:
+def close_with(store: Store, resource: exiting.Closable) -> None:
     """Call `resource.close()` when the store is closed. The store keeps only a weak reference."""
     store._handle.children.add(resource)

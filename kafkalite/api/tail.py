@@ -15,7 +15,7 @@ from kafkalite.api.history import take_first
 from kafkalite.backend.protocols import Backend, Fetched, Range, Reader, Source
 from kafkalite.config import MIB
 from kafkalite.errors import ForkedError
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.wakeup import Wait
 
 MIN_CHUNK: Final = 64
@@ -121,10 +121,10 @@ class _KeptRecords:
 
     def __init__(self, records: deque[Fetched]) -> None:
         self._records = records
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
 
     def take[T](self, decode: Callable[[Fetched], T], timeout: float | None) -> T:  # noqa: ARG002  (it never waits)
-        if self._forks != lifecycle.forks:
+        if self._forks != forking.forks:
             raise ForkedError("this iterator belongs to the parent process: read again in the child")
         if not self._records:
             raise StopIteration

@@ -13,7 +13,7 @@ import duckdb
 
 from kafkalite.errors import QueryError
 from kafkalite.sql.table import TopicTable
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 
 T = TypeVar("T")
 
@@ -48,11 +48,11 @@ class Interruptible:
         self._connections = connections
         self.tables: list[TopicTable] = []
         """The tables that the calls read. Their errors are raised unchanged."""
-        lifecycle.reset_in_child(self._leak_connections)
+        forking.reset_in_child(self._leak_connections)
 
     def _leak_connections(self) -> None:
         """Keep the connections alive in a forked child: closing one would wait for threads that do not exist."""
-        lifecycle.keep_forever(self._connections)
+        forking.keep_forever(self._connections)
 
     def __call__(self, call: Callable[[], T]) -> T:
         """Return the result of the call. Raises `QueryError`, or the error from reading a topic."""

@@ -24,7 +24,7 @@ from kafkalite.formats.tables.kinds import quoted
 from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.syntax import Node, objects
 from kafkalite.sql.table import TopicTable
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking
 
 MAX_KEPT_DATABASES: Final = 2
 """How many databases outlive their leases. Each has a thread for each CPU core."""
@@ -128,8 +128,8 @@ def _take_idle() -> duckdb.DuckDBPyConnection | None:
 def _leak_databases() -> None:
     """Keep the parent's idle databases alive in a forked child, as `Interruptible` does with those in use."""
     for loan in _kept:
-        lifecycle.keep_forever(loan.database)
+        forking.keep_forever(loan.database)
     _kept.clear()
 
 
-lifecycle.at_fork(in_child=_leak_databases)
+forking.at_fork(in_child=_leak_databases)

@@ -19,7 +19,7 @@ from kafkalite.runtime.log import Outage
 from kafkalite.storage import delayed, old_defaults
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.operations import InternalWrite
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import background, clock, forking
 from kafkalite.system.clock import Deadline
 
 MIN_SECONDS: Final = 0.005
@@ -52,7 +52,7 @@ class DelayTimer:
         self._outage = Outage(f"delivering the scheduled records of {engine.place.path}")
         """A `with` block that logs a failed delivery instead of raising its error."""
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self._fires_at = math.inf

@@ -23,7 +23,10 @@ Modules:
     processes     identifies a process across containers
     machine       what all processes of a store must have in common
 
-    lifecycle     the rules for signal handlers, fork, finalizers and exit
+    lifecycle     guards each call against signal handlers
+    main_thread   the state of that guard
+    forking       resets what a forked child has inherited
+    exiting       closes leaked objects, and open stores at exit
     signals       signals on all platforms
     background    the background thread
     health        whether a background service has died

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from kafkalite.runtime import mutex
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ class _Sharing:
         self._lock = mutex.Lock()
         self._thread_count = 0
         self._is_shortened = False
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def run(self, work: Callable[[], T]) -> T:
         """Call a function with the short switch interval."""

@@ -9,7 +9,7 @@ import secrets
 from contextlib import suppress
 
 from kafkalite import OffsetConflictError
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.tasks.topics import TaskTopics, Unfinished
 
 
@@ -18,7 +18,7 @@ class RunningKeys:
 
     def __init__(self) -> None:
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self._free: list[bytes] = []

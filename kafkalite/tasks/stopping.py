@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 
 if TYPE_CHECKING:
     from kafkalite import ShareGroup
@@ -15,7 +15,7 @@ class Stopper:
 
     def __init__(self) -> None:
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self.is_requested = False

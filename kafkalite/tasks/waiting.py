@@ -16,7 +16,7 @@ from kafkalite import Record
 from kafkalite.api.framework import Watch
 from kafkalite.errors import OffsetOutOfRangeError
 from kafkalite.runtime import mutex
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.clock import Deadline
 from kafkalite.tasks.topics import TaskTopics, Unfinished, key_of
 
@@ -31,7 +31,7 @@ class Waiters:
         self._topics = topics
         self._watch = None if is_remote else Watch(topics.store, topics.results.values())
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self._watch_lock = mutex.Lock()

@@ -12,7 +12,7 @@ from kafkalite.api.store import Store
 from kafkalite.config import MIB
 from kafkalite.errors import DeliveryError, OffsetOutOfRangeError
 from kafkalite.runtime.noop import always
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking
 from kafkalite.workers.attempt import Attempt, Outcome
 from kafkalite.workers.executors import Executor
 from kafkalite.workers.failures import AttemptFailure, PoolFailure
@@ -44,8 +44,8 @@ class Dispatcher:
         """Whether attempts have started or ended since the last save."""
         self._exit_error: BaseException | None = None
         """The exception with which a handler has asked the worker to exit."""
-        self._forks = lifecycle.forks
-        """`lifecycle.forks` differs from this only in a forked child."""
+        self._forks = forking.forks
+        """`forking.forks` differs from this only in a forked child."""
         self.work: Work = job.make_work(store, self, job, link)
         link.on_hang_request = self._report_hang
         link.on_cancel_request = self._cancel
@@ -92,7 +92,7 @@ class Dispatcher:
             self.wait_for(always)
         except BaseException:
             # A child that the handler has forked also exits through here, and must not touch the parent's records.
-            if self._forks == lifecycle.forks:
+            if self._forks == forking.forks:
                 self.abandon_all()
             raise
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kafkalite.runtime.log import has_handlers
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.workers.messages import ForwardedLog, LoggerSettings, LogSettings
 from kafkalite.workers.supervisor_link import SupervisorLink
 
@@ -94,7 +94,7 @@ class Forwarder(logging.Handler):
     def __init__(self, link: SupervisorLink) -> None:
         super().__init__()
         self._link = link
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
         self._standard_error = logging.lastResort
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -103,7 +103,7 @@ class Forwarder(logging.Handler):
         if record.name == FAILURE_LOGGER or any(handlers_of(logger)):
             return
 
-        if self._forks != lifecycle.forks:
+        if self._forks != forking.forks:
             # A child that the worker has forked must not write to the worker's pipe.
             if self._standard_error is not None and record.levelno >= self._standard_error.level:
                 self._standard_error.handle(record)

@@ -23,7 +23,7 @@ from typing import Final, Self
 from kafkalite.errors import ClosedError, ConfigError
 from kafkalite.runtime.log import log
 from kafkalite.runtime.noop import do_nothing
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking
 from kafkalite.workers.arguments import WORKER_NAME
 from kafkalite.workers.groups import AnyGroup
 
@@ -169,7 +169,7 @@ def _is_awaited_by_closing_loop(thread: threading.Thread) -> bool:
 
 def _end_all() -> None:
     """End the pools of this process, which is exiting."""
-    lifecycle.notice_fork()
+    forking.notice_fork()
     _exiting.set()
     lifetimes = list(_running)
     _running.clear()
@@ -203,7 +203,7 @@ def _forget_pools() -> None:
 
 
 def _register_hooks() -> None:
-    lifecycle.at_fork(in_child=_forget_pools)
+    forking.at_fork(in_child=_forget_pools)
     try:
         # The hooks run in reverse order. So this one precedes the wait for the threads of all executors, which the
         # package's `__init__` has registered.

@@ -12,7 +12,7 @@ import pytest
 
 import kafkalite
 from kafkalite.api import following
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from tests.kit.manual_clock import until
 
 
@@ -23,14 +23,14 @@ def follow(topic: kafkalite.Topic[Any, Any], key: object, **options: Any) -> Ite
 
 def scans() -> list[following.Scan]:
     """Return the open scans."""
-    with following._locks[lifecycle.forks]:
+    with following._locks[forking.forks]:
         return [scan for scan in following._scans.values() if not scan.is_closed]
 
 
 def sleepers() -> int:
     """Return how many followers wait for an open scan."""
     count = 0
-    with following._locks[lifecycle.forks]:
+    with following._locks[forking.forks]:
         for scan in scans():
             for followers in scan.followers.values():
                 count += len([follower for follower in followers if follower.wakers])

@@ -84,7 +84,7 @@ def test_finalizers_leave_all_work_to_the_background_thread() -> None:
         for call in ast.walk(node)
         if isinstance(call, ast.Call)
     }
-    assert calls - {"getattr", "hasattr"} == {"lifecycle.leaked"}
+    assert calls - {"getattr", "hasattr"} == {"exiting.leaked"}
 
 
 def test_paths_are_examined_without_dropping_an_alarm() -> None:

@@ -62,7 +62,7 @@ from kafkalite.model import Record, ShareRecord, TopicPartition
 from kafkalite.runtime import mutex
 from kafkalite.runtime.log import Outage, rarely
 from kafkalite.runtime.noop import never
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import background, clock, forking, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait
 
@@ -127,7 +127,7 @@ class Acquisitions:
         self.sends = SendBarrier(f"share group {config.group_id!r}")
         self._last_send = 0
         """The number of the last send that the pending acknowledgements wait for."""
-        self.forks = lifecycle.forks
+        self.forks = forking.forks
         self.archived_count = 0
         self.is_stopped = False
         self.in_flight = Unacknowledged()
@@ -168,7 +168,7 @@ class Acquisitions:
     @property
     def is_usable(self) -> bool:
         """Whether this is the process that created the member, and the store is still open."""
-        return self.forks == lifecycle.forks and self._backend.is_open
+        return self.forks == forking.forks and self._backend.is_open
 
     @property
     def _are_locks_renewed(self) -> bool:

@@ -34,7 +34,7 @@ from kafkalite.errors import (
 from kafkalite.model import TopicPartition
 from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import never
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait
 
@@ -72,7 +72,7 @@ class Session:
         self.on_assigned, self.on_revoked, self.on_lost = callbacks
         self._wait = wait
         """asyncio's replacement for sleeping, or None in the blocking API."""
-        self.forks = lifecycle.forks
+        self.forks = forking.forks
 
         self.member: Member[Any] | None = None
         self.in_flight: InFlight | InFlightBatch | None = None
@@ -86,7 +86,7 @@ class Session:
         """Held during each `Call`. It is reentrant, because rebalance callbacks may commit and seek."""
 
         # A child that continued the run would repeat its parent's records, and on a local store move its position.
-        lifecycle.reset_in_child(self.interrupt)
+        forking.reset_in_child(self.interrupt)
 
     def join(self, *, is_worker: bool) -> None:
         """Begin a membership."""
@@ -181,11 +181,11 @@ class Session:
 
     def is_inherited(self) -> bool:
         """Return whether this process is a forked child of the one that has created the session."""
-        return self.forks != lifecycle.forks
+        return self.forks != forking.forks
 
     def refuse_forked(self) -> None:
         """Raise `ForkedError` in a forked child."""
-        if self.forks != lifecycle.forks:
+        if self.forks != forking.forks:
             raise ForkedError(
                 f"this member of group {self.group_id!r} belongs to the parent process: create another one in the child"
             )

@@ -17,7 +17,7 @@ from kafkalite.config import MIB
 from kafkalite.errors import ForkedError, RecordTooLargeError, TransactionStateError
 from kafkalite.formats.records.envelope import MAX_BATCH_RECORDS
 from kafkalite.storage.journal.frame import MAX_OVERHEAD
-from kafkalite.system import lifecycle
+from kafkalite.system import forking, lifecycle
 from kafkalite.system.clock import Deadline
 
 RECORD_OVERHEAD: Final = 24
@@ -41,7 +41,7 @@ class TransactionBatches:
         self.next_expected_offset: int | None = None
         """During a `send` with `expected_end_offset`: the offset for the batch that it opens."""
         self.batch_size = batch_size
-        self.forks = lifecycle.forks
+        self.forks = forking.forks
         self._builders: dict[TopicState, BatchBuilder] = {}
         self._first_log_ids: dict[TopicState, Sequence[int]] = {}
         """Each topic's partitions at its first send, from which a later `get` notices that they have changed."""
@@ -173,7 +173,7 @@ class TransactionBatches:
 
     def refuse_forked(self) -> None:
         """Raise `ForkedError` in a child of the process that has created the transaction."""
-        if self.forks != lifecycle.forks:
+        if self.forks != forking.forks:
             raise ForkedError("this transaction belongs to the parent process: begin one in the child")
 
     def call_back(self, call: Callable[[], object]) -> None:

@@ -30,7 +30,7 @@ from kafkalite.model import Record
 from kafkalite.runtime import mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.runtime.noop import never
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import background, clock, forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.member_file import NO_POSITIONS, MemberFile
 
@@ -107,7 +107,7 @@ class UnstoredSends:
         self.last_number = 0
         """The number of the newest send. Sends are numbered in the order in which they were opened."""
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self.lock = mutex.RLock()

@@ -41,7 +41,7 @@ from kafkalite.storage import internal_logs
 from kafkalite.storage.engine import DEFAULT_TIMEOUT, Engine
 from kafkalite.storage.internal_logs import OFFSETS_LOG
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.member_file import HEARTBEAT, TIMEOUT, MemberFile, file_name
 from kafkalite.system.shared_page import epoch_cell
@@ -75,7 +75,7 @@ class HeartbeatService:
         self._last_round_ms = 0
         self._outage = Outage("maintaining group members")
         self._thread = BackgroundThread("kafkalite-heartbeat")
-        lifecycle.reset_in_child(self._reset_in_child)
+        forking.reset_in_child(self._reset_in_child)
 
     def _reset_in_child(self) -> None:
         """Forget the parent's members in a forked child."""

@@ -19,7 +19,7 @@ from kafkalite.local.read.log_reader import FetchedBatch, LogReader
 from kafkalite.runtime.noop import always
 from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
-from kafkalite.system import lifecycle
+from kafkalite.system import forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Interest, Wait
 
@@ -74,7 +74,7 @@ class LocalReader:
         select: Callable[[PartitionReader, Columns], Columns] | None = None,
     ) -> None:
         self._engine = engine
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
         self._follow = follow
         self._wait = wait
         """Replaces the engine's way to sleep. asyncio passes a function that raises instead of blocking."""
@@ -119,7 +119,7 @@ class LocalReader:
         """Return the next records of any partition. Raises StopIteration at the end, or after the timeout."""
         deadline = None if timeout is None else Deadline(timeout)
         while True:
-            if self._forks != lifecycle.forks:
+            if self._forks != forking.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._engine.is_open:
                 self._engine.check_open()

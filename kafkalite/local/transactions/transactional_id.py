@@ -13,7 +13,7 @@ from kafkalite.local.transactions.transaction_log import read, step
 from kafkalite.runtime.recent import Recent
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.snapshot import Snapshot
-from kafkalite.system import clock, greenlets, lifecycle
+from kafkalite.system import clock, forking, greenlets
 
 TIMEOUT_MS: Final = 60_000
 """Recorded with a claim, as Kafka's producers do. An embedded transaction is one commit and cannot time out."""
@@ -26,12 +26,12 @@ class TransactionalIdClaim:
         self.name = name
         self._engine = engine
         self._forks = -1
-        """The value of `lifecycle.forks` in the process that has claimed the id, or -1 before the claim."""
+        """The value of `forking.forks` in the process that has claimed the id, or -1 before the claim."""
         self._lock = greenlets.late_lock()
         """A function that returns the lock. It returns a new one once gevent has patched `threading`."""
         self.producer_id = NO_PRODUCER
         self.epoch = -1
-        lifecycle.reset_in_child(self._reset_in_child)
+        forking.reset_in_child(self._reset_in_child)
 
     def _reset_in_child(self) -> None:
         """Replace the lock, which another thread may have held at the time of the fork."""
@@ -43,7 +43,7 @@ class TransactionalIdClaim:
         Raises `StoreBusyError` when the store is not free within `timeout` seconds.
         """
         with self._lock():
-            if self._forks == lifecycle.forks:
+            if self._forks == forking.forks:
                 return
 
             # `decide` runs again if its LMDB transaction is repeated. Only its last result was committed.
@@ -58,11 +58,11 @@ class TransactionalIdClaim:
             self._engine.decide(decide, timeout)
             self.producer_id = states[-1].producer_id
             self.epoch = states[-1].epoch
-            self._forks = lifecycle.forks
+            self._forks = forking.forks
 
     def is_fenced(self) -> bool:
         """Return whether this handle has claimed the id, and another producer has claimed it since."""
-        if self._forks != lifecycle.forks:
+        if self._forks != forking.forks:
             return False
 
         state = self._engine.read(lambda snapshot: read(snapshot, self.name))

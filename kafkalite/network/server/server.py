@@ -31,7 +31,7 @@ from kafkalite.runtime.log import limiting
 from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.storage.delay_timer import timer_of
 from kafkalite.storage.engine import Engine
-from kafkalite.system import descriptors, lifecycle, permissions, processes
+from kafkalite.system import descriptors, forking, lifecycle, permissions, processes
 from kafkalite.system.loop import event_loop
 from kafkalite.system.loop.threads import call_in_loop
 from kafkalite.system.network import host_and_port
@@ -154,7 +154,7 @@ class Server:
             started.result()
             on_error.pop_all()
 
-        lifecycle.reset_in_child(self._abandon)
+        forking.reset_in_child(self._abandon)
         close_with(store, self)
         timer_of(self._engine).on_change()  # a host that has become the leader must set its timer
         if cluster is not None:

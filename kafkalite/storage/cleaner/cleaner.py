@@ -80,7 +80,7 @@ from kafkalite.storage.journal.segment import FIRST_SIZE
 from kafkalite.storage.operations import InternalWrite
 from kafkalite.storage.snapshot import Snapshot
 from kafkalite.storage.space import CHECKPOINT
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import background, clock, forking
 from kafkalite.system.locks import CLEANER, TaskLock
 
 T = TypeVar("T")
@@ -167,7 +167,7 @@ class Cleaner:
         """The journal's end after the last thorough cleaning that left nothing more to try."""
 
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         """Start without tasks and a thread. A forked child does not have its parent's."""

@@ -22,7 +22,7 @@ from kafkalite.storage.catalog import CATALOG_LOG
 from kafkalite.storage.cleaner import published
 from kafkalite.storage.engine import Engine
 from kafkalite.storage.index import index
-from kafkalite.system import background, clock, lifecycle
+from kafkalite.system import background, clock, forking
 
 if TYPE_CHECKING:
     from kafkalite.storage.cleaner.cleaner import Cleaner, Groups
@@ -57,7 +57,7 @@ class CleanerScheduler:
         self.groups: Groups | None = None
         """None until the scheduler is started, or a vacuum cleans."""
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def cleaner(self, engine: Engine) -> "Cleaner":
         """Return the cleaner, imported and created on first use."""

@@ -33,7 +33,7 @@ import lmdb
 from kafkalite.errors import StoreBusyError, UnsupportedError
 from kafkalite.formats.records.checksum import hash64
 from kafkalite.runtime.log import rarely
-from kafkalite.system import descriptors, disk, lifecycle, processes
+from kafkalite.system import descriptors, disk, forking, processes
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 HEADER_SIZE: Final = 96
@@ -60,7 +60,7 @@ def abandon_environment(env: lmdb.Environment) -> None:
 
     Closing it would free the parent's slots in the table of readers, and another process would then share one of them.
     """
-    lifecycle.keep_forever(env)
+    forking.keep_forever(env)
     wrapper: object = env
     if isinstance(wrapper, _Environment):
         wrapper.close_lock_file()
@@ -75,7 +75,7 @@ def _open(path: str, **options: Any) -> lmdb.Environment:
         # LMDB's files must not get descriptors 0 to 2, or output to a closed standard stream would overwrite them.
         return descriptors.above_standard(lambda: lmdb.open(os.fsencode(path), **options))
     except lmdb.Error as error:
-        if not lifecycle.forks or "already open" not in str(error):
+        if not forking.forks or "already open" not in str(error):
             raise
 
     identities = vars(importlib.import_module("lmdb._envid"))

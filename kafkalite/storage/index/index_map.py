@@ -31,7 +31,7 @@ from kafkalite.errors import StoreFailedError, StoreFullError
 from kafkalite.storage.index.environment import abandon_environment, open_environment
 from kafkalite.storage.index.reader_table import MAX_READERS
 from kafkalite.storage.index.reader_tables import ReaderTables
-from kafkalite.system import disk, lifecycle
+from kafkalite.system import disk, forking
 from kafkalite.system.locks import FIRST_BYTE, ProcessLock
 
 MIN_SIZE: Final = MIB
@@ -56,8 +56,8 @@ class IndexMap:
         self._path = path
         self._tables = tables
         self._file: disk.OpenFile | None = None
-        self._forks = lifecycle.forks
-        """This number differs from `lifecycle.forks` in a forked child."""
+        self._forks = forking.forks
+        """This number differs from `forking.forks` in a forked child."""
         # This lock excludes only threads. If other processes may resize the file, a file lock replaces it below.
         self._lock = ProcessLock("index's resize")
         self._size_without_headroom = 0
@@ -207,7 +207,7 @@ class IndexMap:
 
     def close(self) -> None:
         """Close the environment, and release the files and their locks."""
-        is_inherited = self._forks != lifecycle.forks
+        is_inherited = self._forks != forking.forks
         if is_inherited:
             abandon_environment(self.env)
         elif hasattr(self, "env"):

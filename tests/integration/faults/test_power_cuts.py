@@ -23,7 +23,7 @@ from kafkalite.storage.journal import frame, segment, superblock
 from kafkalite.storage.journal.journal import Journal
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
-from kafkalite.system.lifecycle import closed_at_exit
+from kafkalite.system.exiting import closed_at_exit
 from tests.integration.faults import outage
 from tests.integration.faults.outage import Cut, Recording, RecoveryChecker, cuts, record
 from tests.integration.faults.power_cuts_kit import (

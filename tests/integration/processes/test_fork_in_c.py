@@ -25,7 +25,7 @@ from kafkalite import aio
 from kafkalite.api.store import engine_of
 from kafkalite.errors import ForkedError, StoreBusyError
 from kafkalite.storage import engine as engine_module
-from kafkalite.system import disk, lifecycle
+from kafkalite.system import disk, forking
 from tests.integration.processes.conftest import Fork
 from tests.kit import procs
 from tests.kit.forks import PATIENCE_S, until
@@ -98,8 +98,8 @@ FIRST_CALLS = [sends_in_the_background, delivers_on_schedule, connects_again, fo
 def test_every_first_call_reopens_the_store(fork: Fork, tmp_path: Path, has_wiped_memory: bool) -> None:
     def parent(path: Path, first_call: Callable[..., None]) -> None:
         if not has_wiped_memory:
-            lifecycle.same_process[0] = 0
-            lifecycle._wiped = None
+            forking.same_process[0] = 0
+            forking._wiped = None
         with kafkalite.connect(path) as store, store.producer(linger_ms=1) as producer:
             topic = store.topic("t")
             producer.send("t", b"parent").result()

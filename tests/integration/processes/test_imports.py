@@ -166,9 +166,9 @@ orders = store.topic("orders")
 FORK_DURING_IMPORT = """
 import asyncio, faulthandler, os, sys, threading
 import kafkalite
-from kafkalite.system import lifecycle
+from kafkalite.system import forking, lifecycle
 
-lifecycle.MAX_IMPORT_POLLS *= 30  # The machine may be busy.
+forking.MAX_IMPORT_POLLS *= 30  # The machine may be busy.
 
 class ImportObserver:
     def find_spec(self, name, path, target=None):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import kafkalite
-from kafkalite.system.lifecycle import LOSS_STATUS
+from kafkalite.system.exiting import LOSS_STATUS
 
 ENDING = """
 import atexit, gc, multiprocessing, sys

@@ -31,7 +31,7 @@ from kafkalite.network.client.connection import SILENCE_TIMEOUT, ClusterConnecti
 from kafkalite.network.client.failure import client_code, code_of, failure, translated
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.log import Outage, rarely
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, exiting, forking
 from kafkalite.system.clock import Deadline
 from kafkalite.system.network import host_and_port
 
@@ -108,7 +108,7 @@ class AdminClient(confluent_kafka.admin.AdminClient):
 
     def __del__(self) -> None:
         if self._may_be_in_own_thread:
-            lifecycle.leaked(self, self.destroy, warns=False)
+            exiting.leaked(self, self.destroy, warns=False)
 
 
 _Attempt = tuple[AdminClient, Future[Any]]
@@ -131,8 +131,8 @@ def _destroy_admins() -> None:
             client.destroy()
 
 
-lifecycle.at_fork(before=_let_clients_connect, in_child=_clients.clear)
-lifecycle.after_stores_close.append(_destroy_admins)
+forking.at_fork(before=_let_clients_connect, in_child=_clients.clear)
+exiting.after_stores_close.append(_destroy_admins)
 
 
 def hosts_of(target: str) -> str:
@@ -168,7 +168,7 @@ class KafkaCluster:
         }
         self._settings["bootstrap.servers"] = hosts_of(target)
         self._admins: dict[int, AdminClient] = {}
-        """The admin client of each process, by `lifecycle.forks`: a forked child cannot use its parent's."""
+        """The admin client of each process, by `forking.forks`: a forked child cannot use its parent's."""
         self._connection_error: KafkaError | None = None
         self.in_doubt: list[Any] = []
         """For `writer`: the clients whose transaction may or may not be committed."""
@@ -203,7 +203,7 @@ class KafkaCluster:
             description += f": group {settings['group_id']!r}"
         leader = None if self.server is None else self.server.leader
         vars(client).update(description=description, leader=leader)
-        lifecycle.leak_in_child(client)
+        forking.leak_in_child(client)
         _clients.add(client)
         _connecting[:] = [Deadline(CONNECTING_SECONDS)]
         return client
@@ -232,14 +232,14 @@ class KafkaCluster:
     def admin(self) -> AdminClient:
         """This process's admin client."""
         self.check_open()
-        process = lifecycle.forks
+        process = forking.forks
         if process not in self._admins:
             self._admins[process] = self.client(AdminClient)
         return self._admins[process]
 
     def check_open(self) -> None:
         """Raise `ClosedError` unless this is open."""
-        lifecycle.notice_fork()
+        forking.notice_fork()
         if not self.is_open:
             raise ClosedError(f"the connection to {self.name} is closed: open it again with kafkalite.connect()")
 
@@ -296,7 +296,7 @@ class KafkaCluster:
             for admin, future in attempts:
                 if _has_response(future):
                     if not settings:
-                        self._admins[lifecycle.forks] = admin
+                        self._admins[forking.forks] = admin
                     return future
                 admin.poll(POLL_SECONDS)
 
@@ -304,7 +304,7 @@ class KafkaCluster:
                 raise failure(self._connection_error, f"{self.name} refuses the connection")
             if self._connection_error is not None and not settings:
                 settings = OUTAGE_SETTINGS
-                self._admins.pop(lifecycle.forks, None)
+                self._admins.pop(forking.forks, None)
                 attempts[:] = [start_attempt(self.client(AdminClient, **settings))]
             if retry.passed() and deadline.left() > FIRST_TRY_SECONDS / 2:
                 attempts[1:] = [start_attempt(self.client(AdminClient, **settings))]
@@ -318,7 +318,7 @@ class KafkaCluster:
 
     def outcome(self, future: "Future[T]", what: str) -> T:
         """Wait for a request's result, and raise its failure as a kafkalite error."""
-        _held = self._admins.get(lifecycle.forks)  # Keep the waiting client alive, even if another thread replaces it.
+        _held = self._admins.get(forking.forks)  # Keep the waiting client alive, even if another thread replaces it.
         seconds = min(SILENCE_TIMEOUT if self.is_kafkalite else CALL_SECONDS, calls.allowance())
         try:
             return future.result(seconds)
@@ -352,7 +352,7 @@ class KafkaCluster:
                 return {key: self.outcome(future, what) for key, future in futures.items()}
             except KafkaliteError as error:
                 if isinstance(error, KafkaTimeoutError) and "request_timeout" not in options:
-                    self._admins.pop(lifecycle.forks, None)  # it may keep waiting for a controller that is gone
+                    self._admins.pop(forking.forks, None)  # it may keep waiting for a controller that is gone
                 if code_of(error) != KafkaError.NOT_CONTROLLER or deadline.passed():
                     raise
             clock.sleep(POLL_SECONDS)
@@ -417,7 +417,7 @@ class KafkaCluster:
         """
         if brokers := self._brokers():
             self._bootstrap_from(brokers)
-        self._admins[lifecycle.forks] = self.client(AdminClient)
+        self._admins[forking.forks] = self.client(AdminClient)
 
     def refuse_replaced(self, topic: TopicState) -> None:
         """Raise `UnknownTopicError` if a topic was deleted, even if a new one has its name. One request."""

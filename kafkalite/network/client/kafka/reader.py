@@ -31,7 +31,7 @@ from kafkalite.formats.records.native import NO_HEADERS, Columns, HeaderTuple
 from kafkalite.network.client.failure import client_code, failure
 from kafkalite.network.client.kafka.cluster import CALL_SECONDS, ConsumerClient, KafkaCluster
 from kafkalite.runtime.noop import never
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait
 
@@ -153,7 +153,7 @@ class KafkaReader:
     ) -> None:
         self._topics = topics
         self._cluster = cluster
-        self._forks = lifecycle.forks
+        self._forks = forking.forks
         self._follow = follow
         self._wait = wait
         """asyncio's replacement for sleeping, which raises if the task was canceled. None for a blocking reader."""
@@ -204,7 +204,7 @@ class KafkaReader:
     def _fill(self, deadline: Deadline) -> None:
         """Wait until there is a run. Raises StopIteration at the end, or at the deadline."""
         while not self._runs:
-            if self._forks != lifecycle.forks:
+            if self._forks != forking.forks:
                 raise ForkedError("this iterator belongs to the parent process: read again in the child")
             if not self._unfinished:
                 if self._consumer is not None and self._ids_checked_at is None:  # the end may be another topic's

@@ -61,7 +61,7 @@ from kafkalite.network.client.kafka.hanging_calls import returns_within
 from kafkalite.network.client.kafka.member.member import KafkaMember
 from kafkalite.network.client.kafka.transactional_ids import is_claimed
 from kafkalite.runtime import mutex
-from kafkalite.system import clock, disk, lifecycle
+from kafkalite.system import clock, disk, forking
 from kafkalite.system.clock import Deadline
 
 POLL_SECONDS: Final = 0.002
@@ -152,7 +152,7 @@ class _Client:
         self.producer = cluster.client(ProducerClient, **client_settings)
         self.transactional_id = transactional_id
         self._outage = cluster.outage
-        self.forks = lifecycle.forks
+        self.forks = forking.forks
         """The fork count when the client was created. A forked child has a higher one, and must not use the client."""
         self.is_broken = False
         """Whether the client had a fatal error, and sends nothing anymore."""
@@ -342,7 +342,7 @@ class TransactionalClients:
         self._settings = settings
         self._name: str | None = settings["transactional_id"]
         self._reset()
-        lifecycle.reset_in_child(self._reset)
+        forking.reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self._idle: list[_Client] = []
@@ -353,7 +353,7 @@ class TransactionalClients:
         in_doubt = self._cluster.in_doubt
         what = f"{self._cluster.name}: ending an earlier transaction"
         for client in list(in_doubt):
-            if client.forks == lifecycle.forks:
+            if client.forks == forking.forks:
                 with client.resolving:
                     if client not in in_doubt:
                         continue
@@ -523,7 +523,7 @@ class KafkaWriter:
                 commit.is_done = True
 
         client = self._client
-        if client is None or client.is_broken or client.forks != lifecycle.forks:
+        if client is None or client.is_broken or client.forks != forking.forks:
             client = _Client(self._cluster, self._settings)
             self._client = client
         client.send([sent for _, appends in prepared for sent in appends])

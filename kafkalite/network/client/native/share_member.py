@@ -41,7 +41,7 @@ from kafkalite.network.protocol.apis.share import (
 )
 from kafkalite.network.protocol.extension import error_of
 from kafkalite.runtime.noop import never
-from kafkalite.system import clock, lifecycle
+from kafkalite.system import clock, forking, lifecycle
 from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS, Wait
 
@@ -81,7 +81,7 @@ class ServerShareMember:
         self._link: BrokerLink | None = None
         self._outage: Retries | None = None
         """The attempts since the server stopped responding."""
-        lifecycle.reset_in_child(self._disconnect)
+        forking.reset_in_child(self._disconnect)
 
     def join(self) -> None:
         Retries(self._connection, DEFAULT_TIMEOUT).run(self._join)

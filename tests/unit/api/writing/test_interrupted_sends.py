@@ -16,7 +16,7 @@ import pytest
 
 from kafkalite import Store, Topic
 from kafkalite.errors import ClosedError, OffsetConflictError, TransactionStateError
-from kafkalite.system import lifecycle
+from kafkalite.system import main_thread
 from tests.kit.garbage import _no_chance_collection
 
 __all__ = ["_no_chance_collection"]  # a fixture
@@ -40,7 +40,7 @@ class Interruption:
             if frame.f_globals["__name__"] not in SENDING_MODULES:
                 return None
             frame.f_trace_opcodes = True
-            is_possible = event == "opcode" and (even_if_guarded or lifecycle.main.call is None)
+            is_possible = event == "opcode" and (even_if_guarded or main_thread.main.call is None)
             if is_possible and next(positions) == self._position:
                 self.has_happened = True
                 action()
