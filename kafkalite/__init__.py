@@ -67,7 +67,7 @@ from kafkalite.runtime import subinterpreters as _subinterpreters  # noqa: F401 
 
 # Exit handlers run in reverse order. The one that closes the stores must be registered before those of the application,
 # so that these can still use their stores.
-from kafkalite.system import lifecycle as _lifecycle  # noqa: F401
+from kafkalite.system import exiting as _exiting  # noqa: F401
 from kafkalite.version import __version__
 
 if TYPE_CHECKING:

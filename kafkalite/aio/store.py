@@ -30,6 +30,8 @@ from kafkalite.aio.transaction import Transaction
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api import topic as sync_topic
+from kafkalite.api import topic_reads
+from kafkalite.api.checked_reads import OpenRead
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
@@ -256,8 +258,12 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
 
         handles = [handle_of(topic) for topic in topics]
-        # With `nothing_yet`, the reader raises instead of sleeping, and the iterator waits in the event loop.
-        open_read = partial(self._sync._open_read, handles, start, until, nothing_yet)
+
+        def open_read() -> OpenRead:
+            # With `nothing_yet`, the reader raises instead of sleeping, and the iterator waits in the event loop.
+            own_topics = [self._sync._own_topic(topic) for topic in handles]
+            return topic_reads.open_topics(self._context.backend, own_topics, start, until, nothing_yet)
+
         names = [topic if isinstance(topic, str) else topic.name for topic in handles]
         store_sends = partial(self._sync._store_sends, handles, until)
         open_after_sends, in_thread = after_sends(self._context, names, start, store_sends, open_read)

@@ -8,6 +8,7 @@ Modules:
     admin           the administrative calls
     topic           `Topic`: appends and reads
 
+    topic_reads     chooses the reader for a read
     positions       turns `start` and `until` into offsets
     periods         selects records by their timestamps
     batches         deserializes what a backend returns

@@ -21,14 +21,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 from kafkalite.api import enclosing
 from kafkalite.api.batches import RecordBatch, decode_batch, deserialized
 from kafkalite.api.enclosing import Scope, may_be_enclosed, on_next_entry
+from kafkalite.api.handle import TopicHandle
 from kafkalite.api.history import take_first
 from kafkalite.api.positions import timestamp_of
 from kafkalite.backend.protocols import Backend, Fetched, KeyPage, Reader, Source
 from kafkalite.errors import DeserializationError
-from kafkalite.model import Position, Record, Until
+from kafkalite.model import Position, Record
 
 if TYPE_CHECKING:
-    from kafkalite.api.topic import Topic
     from kafkalite.api.transaction import Transaction
 
 T = TypeVar("T")
@@ -40,7 +40,7 @@ MAX_RUN_RECORDS: Final = 2048
 class ScanExtent(NamedTuple):
     """The ends that a scan has found, by partition."""
 
-    topic: "Topic[Any, Any]"
+    topic: TopicHandle
     ends: Mapping[int, int]
     partition_count: int
     """The number of partitions, if a new one would belong to the scan. Otherwise 0."""
@@ -49,7 +49,7 @@ class ScanExtent(NamedTuple):
 class KeyExtent(NamedTuple):
     """The history of a key, up to the end."""
 
-    topic: "Topic[Any, Any]"
+    topic: TopicHandle
     key: Any
     partition: int | None
     first_page: KeyPage | None
@@ -64,7 +64,7 @@ class KeyExtent(NamedTuple):
 class FollowerExtent(NamedTuple):
     """A read without an end."""
 
-    topic: "Topic[Any, Any]"
+    topic: TopicHandle
 
 
 Extent = ScanExtent | KeyExtent | FollowerExtent
@@ -75,27 +75,6 @@ class OpenRead(NamedTuple):
 
     reader: Reader
     extents: Sequence[Extent]
-
-
-def resolve_scan(
-    topic: "Topic[Any, Any]", partition: int | None, key: Any, start: Position, until: Until
-) -> tuple[Source, list[Extent]]:
-    """Resolve the arguments of `read` to offsets, and return those with the read's extents."""
-    source = topic._source(partition, key, start, until)
-    if until is None:
-        return source, [FollowerExtent(topic)]
-
-    # An end that the caller has given is no part of the extent.
-    if until == "earliest" or isinstance(until, int):
-        return source, []
-    explicit_ends = until if isinstance(until, Mapping) else {}
-    ends = {number: end for number, _, end in source.ranges if end is not None and number not in explicit_ends}
-    if not ends:
-        return source, []
-
-    selects_partitions = partition is not None or (isinstance(start, Mapping) and isinstance(until, Mapping))
-    partition_count = 0 if selects_partitions or key is not None else len(source.ranges)
-    return source, [ScanExtent(topic, ends, partition_count)]
 
 
 def transaction_of(scope: Scope | None) -> "Transaction | None":

@@ -2,11 +2,12 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from kafkalite.api.batches import decode_records
 from kafkalite.api.checked_reads import CheckedReader, OpenRead
 from kafkalite.api.enclosing import may_be_enclosed
+from kafkalite.api.handle import TopicHandle
 from kafkalite.backend.protocols import KeyListPage
 from kafkalite.errors import ConfigError, DeserializationError
 from kafkalite.formats.serde.base import brief
@@ -15,11 +16,8 @@ from kafkalite.formats.serde.spec import without_optional
 from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.system import lifecycle
 
-if TYPE_CHECKING:
-    from kafkalite.api.topic import Topic
 
-
-def check_prefix(topic: "Topic[Any, Any]", prefix: object) -> None:
+def check_prefix(topic: TopicHandle, prefix: object) -> None:
     """Raise `ConfigError` if there is a prefix, and the topic's keys are of a type that has none."""
     if prefix is not None and not isinstance(without_optional(topic.key_serde), (StrSerde, BytesSerde)):
         raise ConfigError(
@@ -31,7 +29,7 @@ def check_prefix(topic: "Topic[Any, Any]", prefix: object) -> None:
 class KeyListReader:
     """A `Reader` of keys instead of records. Opening it reads the first page."""
 
-    def __init__(self, topic: "Topic[Any, Any]", prefix: bytes) -> None:
+    def __init__(self, topic: TopicHandle, prefix: bytes) -> None:
         self._topic = topic
         self._prefix = prefix
         self._page: KeyListPage | None = topic._backend.topics.keys(topic._state, prefix, b"")
@@ -79,7 +77,7 @@ class KeyIterator[K](Iterator[K]):
 
     __reduce__ = refuse_pickling("reader")
 
-    def __init__(self, topic: "Topic[K, Any]", read: OpenRead) -> None:
+    def __init__(self, topic: TopicHandle, read: OpenRead) -> None:
         self._topic = topic
         self._reader = CheckedReader(topic._backend, read)
         self._keys: Iterator[K] = iter(())

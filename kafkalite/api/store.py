@@ -17,15 +17,13 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite import config as config_table
-from kafkalite.api import enclosing
+from kafkalite.api import enclosing, topic_reads
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
-from kafkalite.api.checked_reads import CheckedRuns, Extent, OpenRead, resolve_scan
+from kafkalite.api.checked_reads import CheckedRuns
 from kafkalite.api.following import Follower
 from kafkalite.api.handle import Handle, finish_sends, producer_defaults
 from kafkalite.api.options import Connection, GroupOptions, ShareOptions, TopicOptions
-from kafkalite.api.periods import PeriodReader, period_of
-from kafkalite.api.positions import open_reader
 from kafkalite.api.producer import Producer
 from kafkalite.api.query_result import QueryResult, refuse_query
 from kafkalite.api.topic import Topic, encoder_of
@@ -46,7 +44,6 @@ from kafkalite.storage.engine import Engine
 from kafkalite.system import exiting, lifecycle
 from kafkalite.system.access import FileAccess
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.wakeup import Wait
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -270,7 +267,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         handles = [self._own_topic(topic) for topic in topics]
         self._store_sends(handles, until)
-        read = self._open_read(handles, start, until)
+        read = topic_reads.open_topics(self._backend, handles, start, until)
         if until is None:
             read = read._replace(reader=Follower(read.reader, self._backend, [topic.name for topic in handles]))
         return Batches[Any, Any](CheckedRuns(self._backend, read), self).records()
@@ -278,27 +275,6 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     def _store_sends(self, topics: Sequence[str | Topic[Any, Any]], until: Until) -> None:
         for topic in topics:
             self._own_topic(topic)._store_sends(until=until)
-
-    def _open_read(
-        self, topics: Sequence[str | Topic[Any, Any]], start: Position, until: Until, wait: Wait | None = None
-    ) -> OpenRead:
-        """Open the reader for the arguments of `read`. asyncio passes its own `wait`, which does not sleep."""
-        self._handle.check_open()
-        period = period_of(start, until)
-        if period is not None:
-            until = period.until
-
-        sources = []
-        extents: list[Extent] = []
-        for topic in topics:
-            source, topic_extents = resolve_scan(self._own_topic(topic), None, None, start, until)
-            sources.append(source)
-            extents += topic_extents
-
-        reader = open_reader(self._backend, sources, until, wait)
-        if period is not None:
-            reader = PeriodReader(reader, period.timestamps_ms, wait)
-        return OpenRead(reader, extents)
 
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
         """Return an existing topic of this store, given a handle or a name. With a name, keys and values are bytes."""

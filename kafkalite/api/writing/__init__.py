@@ -7,6 +7,7 @@ Modules:
     commit_queue    commits a producer's sealed batches in order
     callbacks       runs the callbacks of deliveries
 
+    appends         the commits of `append` and `append_many`
     bulk            reads the columns of `send_many`
     tables          converts the argument of `append_table`
     dropped_fields  finds the columns that a handle's class would lose

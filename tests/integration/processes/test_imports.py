@@ -166,7 +166,7 @@ orders = store.topic("orders")
 FORK_DURING_IMPORT = """
 import asyncio, faulthandler, os, sys, threading
 import kafkalite
-from kafkalite.system import forking, lifecycle
+from kafkalite.system import forking
 
 forking.MAX_IMPORT_POLLS *= 30  # The machine may be busy.
 
