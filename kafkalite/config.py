@@ -336,7 +336,8 @@ _WITH_EFFECT: Final = (
             "It is reduced, but not below 65536, to an eighth of a topic's retention_bytes, and so that a batch for "
             "each of its partitions fits in half of buffer_memory."),
     Setting("producer", "buffer_memory", int, 32 * MIB, (1, 1024 * GIB),
-            "Total size of uncommitted records at which send() blocks, for up to max_block_ms."),
+            "Total size of uncommitted records at which send() blocks, for up to max_block_ms. Failed records that "
+            "flush() or close() has yet to report are kept only while they fit too."),
     Setting("producer", "max_block_ms", int, 60_000, (0, INT64_MAX),
             "How long a call waits for buffer memory or a store lock."),
     Setting("producer", "delivery_timeout_ms", int, 120_000, (1, INT64_MAX),
@@ -353,6 +354,10 @@ _WITH_EFFECT: Final = (
     Setting("producer", "acks", str | int, "all", ("all", "-1", "1", "0", -1, 1, 0),
             "When the delivery of a record is complete. With `'all'`, -1 or 1, it completes once the record is "
             "committed. With 0, it does not wait for the commit."),
+    Setting("producer", "holds_progress", bool, True, (),
+            "Whether the groups of this process store their progress only after the producer's earlier sends. Pass "
+            "False if those sends are no group's output, such as a sensor's readings, so that a group in the same "
+            "process can drain a full store. It has no counterpart in Kafka."),
     Setting("group", "auto_offset_reset", str, "earliest", ("earliest", "latest", "error"),
             "Where a group starts in a partition without a committed offset (Kafka's default is latest), and where it "
             "continues, with a warning, if its next records were removed. With error, it raises instead of "
@@ -588,6 +593,7 @@ class ProducerSettings(TypedDict, total=False):
     transactional_id: str | None
     partitioner: Literal["murmur2"]
     acks: Literal["all", 0, 1, -1]
+    holds_progress: bool
 
 
 class GroupSettings(TypedDict, total=False):

@@ -422,7 +422,8 @@ class DeliveryError(IndeterminateError):
     input records of the failed sends are delivered again.
 
     Attributes:
-        failures: One (record, error) pair per failure.
+        failures: One (record, error) pair per failed record, except for the dropped ones.
+        dropped_count: The number of other failed records, which were dropped to stay within `buffer_memory`.
     """
 
     fix = (
@@ -430,9 +431,12 @@ class DeliveryError(IndeterminateError):
         "it first."
     )
 
-    def __init__(self, message: str, failures: tuple[tuple[Any, BaseException], ...] = ()) -> None:
+    def __init__(
+        self, message: str, failures: tuple[tuple[Any, BaseException], ...] = (), dropped_count: int = 0
+    ) -> None:
         super().__init__(message)
         self.failures = failures
+        self.dropped_count = dropped_count
 
 
 class OutcomeUnknownError(IndeterminateError):

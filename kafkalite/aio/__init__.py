@@ -26,8 +26,8 @@ Modules:
     query_result    the result of an SQL query
 
     producer        `Producer`
-    send_queue      the sends that wait to join their batches
-    serializing     serializes their records when they are called
+    late_sends      the few sends that a thread has to add to their batches
+    serializing     serializes records when their send is called
     task_sends      what a send returns, and how its error reaches the program
 
     call_queue      runs the calls of a member or a transaction in order
@@ -38,9 +38,6 @@ Modules:
 
 Terms:
 
-    *send queue*          A producer's sends that were called, but could not join their batches at once.
-    *place*               A call's item in the send queue, which fixes the order of its records.
-    *bulk send*           A `send_many` that passes its records to the send queue, one chunk at a time.
     *raw handle*          A handle of a topic that takes raw keys and values, but has the formats of the program's
                           handle.
     *received*            Of a send's error: `await` has raised it, unless that has ended a task whose exception nothing

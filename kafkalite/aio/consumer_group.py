@@ -20,6 +20,7 @@ from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.api import consumer_group as sync
+from kafkalite.api import rules
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.closer import Closer
@@ -250,12 +251,12 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         If the lookup may block, it is queued, and the returned function waits for its result.
         """
         self._closer.check_open()
-        if self._context.is_remote or (until is not None and self._sync._session.has_own_sends()):
-            lookup = self._call_queue.begin(partial(self._sync._fetcher.ends, until, timeout))
-            return lookup.result
 
-        ends = self._sync._fetcher.ends(until)
-        return lambda: ends
+        def look_up() -> Ends:
+            rules.apply(sync.ConsumerGroup.records, self._sync, until=until, timeout=timeout)
+            return self._sync._fetcher.ends(until, timeout)
+
+        return self._context.run_or_begin(look_up, self._call_queue.begin)
 
     async def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.

@@ -1,21 +1,26 @@
 """The state shared by all objects of an asynchronous store: the backend, the threads, and the event loop's watcher.
 
-A lookup takes none of the store's locks, and neither does reading the catalog. On a local store, each takes
-microseconds and runs in the event loop, where a `LogWatcher` also waits for new records. On a `kafka://` connection,
-any lookup may wait for the network, so both lookups and waiting happen in threads.
+`Context.run` is the one way from the event loop into a blocking call that seldom waits. It makes an attempt in the
+loop, and repeats the call in a thread if that raises `WouldWaitError`. A lookup on a local store takes no lock and only
+microseconds, so it usually succeeds at once. On a `kafka://` connection, any lookup may wait for the network.
+
+A reader that would sleep raises `NothingYet` instead, and a `LogWatcher` then waits in the loop for new records.
 """
 
 import asyncio
 import contextlib
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Final, TypeVar
 
+from kafkalite.api import enclosing
 from kafkalite.api import store as sync
+from kafkalite.backend.protocols import WouldWaitError
 from kafkalite.errors import ClosedError
 from kafkalite.local.files import local_engine
 from kafkalite.system import forking
 from kafkalite.system.clock import Deadline
-from kafkalite.system.loop.threads import READS, DedicatedThread, Threads, in_this_context, outcome
+from kafkalite.system.loop.threads import COMMITS, READS, DedicatedThread, Threads, in_this_context, outcome
 from kafkalite.system.loop.waiting import LogWatcher
 from kafkalite.system.wakeup import Interest, Wakeup
 
@@ -34,6 +39,7 @@ class Context:
 
     def __init__(self, store: sync.Store, threads: Threads) -> None:
         self.store = store
+        self.handle = store._handle
         self.backend = store._backend
         self.is_remote = self.backend.is_remote
         self.threads = threads
@@ -49,7 +55,7 @@ class Context:
     def _reset(self) -> None:
         """Set up the state that a forked child cannot inherit."""
         self.lookup_thread = DedicatedThread()
-        """Runs the lookups of a connection, in the order in which tasks start them."""
+        """Opens the readers and prepares the appends of a connection, in the order in which tasks start them."""
         self._watcher: LogWatcher | None = None
 
     def _after_fork(self) -> None:
@@ -87,20 +93,38 @@ class Context:
             self.records_since_yield = 0
             await asyncio.sleep(0)
 
-    async def look_up(self, work: Callable[[], T]) -> T:
-        """Run a function that reads the catalog or the index and takes no other lock, without blocking the loop."""
-        if self._engine is None:
-            return await outcome(self.lookup_thread.begin(in_this_context(work)))
+    async def run(self, work: Callable[[], T], pool: str = COMMITS, *, looks_up: bool = True) -> T:
+        """Return the result of a blocking call: from an attempt in the loop, or else from a thread.
 
-        if not self._engine.can_read_now():
-            await self.wait_until_readable()
-            self.check_open()  # Another task may have closed the store meanwhile.
-        return work()
+        Without `looks_up`, the call itself raises `WouldWaitError` before it reads the catalog or the index.
+        """
+        if not looks_up or self.can_read_now():
+            try:
+                return self.handle.attempt(work)
+            except WouldWaitError:
+                pass
+        return await outcome(self.begin(work, pool))
+
+    def begin(self, work: Callable[[], T], pool: str = COMMITS) -> "Future[T]":
+        """Start a call in a thread, after the earlier calls of the transaction that encloses it, if any."""
+        scope = enclosing.scope_of(self.backend)
+        if scope is not None and (transaction := scope.async_transaction):
+            future: Future[T] = transaction._call_queue.begin(in_this_context(work))
+            return future
+        return self.threads.start(in_this_context(work), pool)
+
+    def run_or_begin(self, work: Callable[[], T], begin: "Callable[[Callable[[], T]], Future[T]]") -> Callable[[], T]:
+        """Like `run`, for a lookup that must start now. Return a function that waits for its result, in a thread."""
+        if not self.is_remote:
+            with contextlib.suppress(WouldWaitError):
+                result = self.handle.attempt(work)
+                return lambda: result
+        return begin(work).result
 
     async def encode(self, work: Callable[[], T]) -> T:
         """Run a function that serializes records. It seldom looks up a topic, which blocks only on a connection."""
         if self.is_remote:
-            return await self.look_up(work)
+            return await outcome(self.lookup_thread.begin(in_this_context(work)))
         return work()
 
     async def wait_until_readable(self, pool: str = READS) -> None:

@@ -28,8 +28,8 @@ def in_own_thread[**P, T](method: Blocking[P, T]) -> Forwarded[P, T]:
 
 
 def as_lookup[**P, T](method: Blocking[P, T]) -> Forwarded[P, T]:
-    """Run a method that only reads the catalog or the index: in the event loop, or for a connection in a thread."""
-    return _forwarded(method, lambda self, work: self._context.look_up(work))
+    """Run a method that only reads the catalog or the index: in the event loop, unless it would have to wait."""
+    return _forwarded(method, lambda self, work: self._context.run(work))
 
 
 def in_call_queue[**P, T](method: Blocking[P, T]) -> Forwarded[P, T]:

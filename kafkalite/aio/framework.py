@@ -16,7 +16,7 @@ async def wait_until(store: Store, watch: Watch, is_ready: Callable[[], Awaitabl
 
     while not deadline.passed():
         # The position is read first, so that a commit during the check ends the sleep.
-        checked_position = await context.look_up(watch.position)
+        checked_position = await context.run(watch.position)
         if await is_ready():
             return
         await context.wait_until(watch.interest, has_new_commit, deadline)

@@ -209,7 +209,7 @@ def _create_feed[S](context: Context, open_source: Callable[[], S], *, in_thread
 async def _store_sends(context: Context, followed: Sequence[str], timeout: float | None) -> None:
     """Store the sends of this process to the topics that an iterator follows, if that is possible."""
     if write_order.has_sends(context.backend, followed):
-        await context.threads.call(partial(write_order.try_store_sends, context.backend, followed, timeout))
+        await context.threads.call(partial(write_order.sends_to(context.backend, followed).try_store, timeout))
 
 
 async def _take_decoded[T](feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:

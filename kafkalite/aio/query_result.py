@@ -11,6 +11,7 @@ from typing import Final
 from kafkalite.aio.forwarding import in_own_thread
 from kafkalite.aio.iteration import ThreadFeed
 from kafkalite.api import query_result as sync
+from kafkalite.api import rules
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.runtime.habits import refuse_pickling
 
@@ -55,7 +56,7 @@ class QueryResult(AsyncIterator[sync.Row]):
 
     async def __anext__(self) -> sync.Row:
         if may_be_enclosed():
-            sync.refuse_query(self._result._backend)
+            rules.apply(sync.QueryResult.__next__, self._result)
         while True:
             for row in self._rows:  # This takes one row, without the cost of calling `next`.
                 return row

@@ -2,49 +2,17 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 from kafkalite.aio.context import Context
 from kafkalite.api import enclosing
 from kafkalite.api.checked_reads import CheckedReader, OpenRead
 from kafkalite.api.enclosing import Scope, may_be_enclosed
-from kafkalite.api.writing import write_order
-from kafkalite.backend.protocols import Reader
-from kafkalite.model import Position
+from kafkalite.backend.protocols import Reader, WouldWaitError
 from kafkalite.runtime import mutex
 from kafkalite.runtime.habits import refuse_pickling
-from kafkalite.system.loop.threads import in_this_context, outcome
-
-
-def after_sends(
-    context: Context,
-    topic_names: Sequence[str],
-    start: Position,
-    store_sends: Callable[[], None],
-    open_read: Callable[[], OpenRead],
-) -> tuple[Callable[[], OpenRead], bool]:
-    """Return a function that opens a reader after the earlier sends to its topics, and whether it needs a thread."""
-    if not write_order.has_sends(context.backend, topic_names):
-        return open_read, False
-    if start == "latest":
-        # This blocks the loop briefly. A reader that opened later would skip what is sent after this call.
-        write_order.try_store_sends(context.backend, topic_names, 0)
-        return open_read, False
-
-    def store_and_open() -> OpenRead:
-        store_sends()
-        return open_read()
-
-    return store_and_open, True
-
-
-def begin_in_transaction[T](context: Context, scope: Scope, read: Callable[[], T]) -> "Future[T]":
-    """Start a read through the enclosing transaction in a thread, after the transaction's earlier calls."""
-    work = in_this_context(read)
-    if transaction := scope.async_transaction:
-        future: Future[T] = transaction._call_queue.begin(work)
-        return future
-    return context.threads.start(work)
+from kafkalite.system.loop.threads import outcome
 
 
 class _SharedRead:
@@ -85,7 +53,8 @@ class _SharedRead:
 class CheckedIterator(AsyncIterator[Any]):
     """An iterator of records or batches whose read counts in each transaction that consumes it.
 
-    `kind` is the class of the iterator that does the reading. It gets the other arguments.
+    `kind` is the class of the iterator that does the reading. `apply_rules` applies those of the blocking method. If
+    that would wait, or with `in_thread`, the first request does so in a thread, and only then opens the reader.
     """
 
     __reduce__ = refuse_pickling("reader")
@@ -94,13 +63,22 @@ class CheckedIterator(AsyncIterator[Any]):
         self,
         kind: Callable[..., AsyncIterator[Any]],
         owner: Any,
+        apply_rules: Callable[[], None],
         open_read: Callable[[], OpenRead],
         timeout: float | None = None,
         *,
-        in_thread: bool,
+        in_thread: bool = False,
         followed: Sequence[str] = (),
     ) -> None:
         self._context: Context = owner._context
+        if not in_thread:
+            try:
+                self._context.handle.attempt(apply_rules)
+            except WouldWaitError:
+                in_thread = True
+        if in_thread:
+            open_read = partial(_open_after, apply_rules, open_read)
+
         self._read = _SharedRead(self._context, open_read, is_follower=bool(followed))
         self._iterator = kind(owner, self._read.reader, timeout, in_thread=in_thread, followed=followed)
 
@@ -109,11 +87,16 @@ class CheckedIterator(AsyncIterator[Any]):
 
     def __anext__(self) -> Awaitable[Any]:
         # This is no coroutine, so that it costs little, and sees its caller's blocks even if another task awaits it.
-        if may_be_enclosed() and (scope := self._read.uncounted_scope()):
+        if may_be_enclosed() and self._read.uncounted_scope():
             self._context.check_open()
-            return self._next_after(begin_in_transaction(self._context, scope, self._read.count))
+            return self._next_after(self._context.begin(self._read.count))
         return self._iterator.__anext__()
 
     async def _next_after(self, counting: "Future[None]") -> Any:
         await outcome(counting)
         return await anext(self._iterator)
+
+
+def _open_after(apply_rules: Callable[[], None], open_read: Callable[[], OpenRead]) -> OpenRead:
+    apply_rules()
+    return open_read()

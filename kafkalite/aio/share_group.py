@@ -18,7 +18,7 @@ from typing import Literal, Self, TypeVar
 from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
-from kafkalite.api import enclosing
+from kafkalite.api import rules
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.loops import PolledRecords
@@ -205,6 +205,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         sync.check_reading(until, max_records, timeout)
 
         def begin_iteration() -> sync.IterationState:
+            rules.apply(sync.ShareGroup.records, group, until=until, timeout=timeout)
             # Looking up the end offsets may need the network, so `patiently` extends a very short timeout.
             return calls.patiently(timeout, group._begin_iteration, until, max_records)
 
@@ -249,7 +250,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
-        enclosing.refuse_delivery(self._context.backend, self.group_id)
+        rules.apply(sync.ShareGroup.poll, self._checked_sync())
         with self._closer:
             records = await self._call_queue.take(take, timeout, self._withdraw, self._closer.check_open)
             # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
@@ -333,15 +334,11 @@ class _Records[K, V](AsyncIterator[ShareRecord[K, V]]):
         self._group = group
         self._timeout = timeout
         self._records_until_yield = RECORDS_PER_YIELD
-        self._get_iteration = begin_iteration
         self._iteration: sync.IterationState | None = None
 
-        # The iteration begins now, because "end" refers to this moment. On a connection, or with sends to store first,
-        # that would block the loop, so it is queued, and the first request waits for the result.
-        if group._context.is_remote or group._checked_sync()._acquisitions.has_sends_to_topics():
-            self._get_iteration = group._call_queue.begin(begin_iteration).result
-        else:
-            self._iteration = begin_iteration()
+        # The iteration begins now, because "end" refers to this moment. If that would block the loop, it is queued, and
+        # the first request waits for the result.
+        self._get_iteration = group._context.run_or_begin(begin_iteration, group._call_queue.begin)
 
     async def __anext__(self) -> ShareRecord[K, V]:
         # Yield to other tasks before taking the record, so that a cancellation cannot lose it.

@@ -23,19 +23,18 @@ from kafkalite.aio.forwarding import in_thread
 from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
-from kafkalite.aio.reading import CheckedIterator, after_sends
+from kafkalite.aio.reading import CheckedIterator
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
+from kafkalite.api import rules, topic_reads
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
 from kafkalite.api import topic as sync_topic
-from kafkalite.api import topic_reads
 from kafkalite.api.checked_reads import OpenRead
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
-from kafkalite.api.query_result import refuse_query
 from kafkalite.backend.protocols import Commit, Writer
 from kafkalite.config import ConfigMapping, ProducerSettings
 from kafkalite.errors import ClosedError, ConfigError, noted_on
@@ -48,7 +47,7 @@ from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system import forking
 from kafkalite.system.loop.batching import BatchQueue
-from kafkalite.system.loop.threads import MAINTENANCE, Threads, call_in_loop, outcome
+from kafkalite.system.loop.threads import MAINTENANCE, Threads, call_in_loop, in_this_context, outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 K = TypeVar("K")
@@ -264,11 +263,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             own_topics = [self._sync._own_topic(topic) for topic in handles]
             return topic_reads.open_topics(self._context.backend, own_topics, start, until, nothing_yet)
 
-        names = [topic if isinstance(topic, str) else topic.name for topic in handles]
-        store_sends = partial(self._sync._store_sends, handles, until)
-        open_after_sends, in_thread = after_sends(self._context, names, start, store_sends, open_read)
-        followed = names if until is None else []
-        return CheckedIterator(RecordIterator, self, open_after_sends, in_thread=in_thread, followed=followed)
+        apply_rules = partial(rules.apply, sync.Store.read, self._sync, topics=handles, start=start, until=until)
+        followed = [topic if isinstance(topic, str) else topic.name for topic in handles if until is None]
+        return CheckedIterator(RecordIterator, self, apply_rules, open_read, followed=followed)
 
     async def sql(
         self,
@@ -314,12 +311,11 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             TransactionStateError: The call, or the use of its result, is inside a transaction of this store.
         """
         self._context.check_open()
-        refuse_query(self._context.backend)
         handles = [handle_of(topic) for topic in topics]
 
         # The feed's first `take` runs the statement in a dedicated thread. It also determines the column names there,
         # so that `QueryResult.columns` does not block the loop.
-        feed = ThreadFeed(self._context, lambda: self._sync.sql(query, parameters, topics=handles))
+        feed = ThreadFeed(self._context, in_this_context(partial(self._sync.sql, query, parameters, topics=handles)))
         result = await feed.take(with_columns)
         return QueryResult(feed, result)
 

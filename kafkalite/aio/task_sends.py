@@ -11,11 +11,13 @@ An error is taken a moment after it is received, which lets the groups of this p
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Collection, Coroutine, Generator, Sequence
 from functools import partial
-from typing import Any, Final, NoReturn, Protocol, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
-from kafkalite.api.writing.unstored_sends import ERROR_GRACE_SECONDS
+from kafkalite.api.writing.failures import FailedRecords
+from kafkalite.api.writing.pending_batch import PendingBatch
+from kafkalite.api.writing.unstored_sends import ERROR_GRACE_SECONDS, unstored_sends
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import call_in_loop
@@ -31,12 +33,15 @@ PROPAGATION_ITERATIONS: Final = 10
 class SendFailure:
     """The error of one call, and whether the program has it."""
 
-    def __init__(self, error: BaseException, on_taken: "Callable[[SendFailure], None] | None" = None) -> None:
+    def __init__(self, error: BaseException, records: Sequence[tuple[FailedRecords, Collection[int]]] = ()) -> None:
+        """`records` are those of a producer's call, as from `Pending.failures_of`."""
         self.error = error
-        self._on_taken = on_taken
+        self._records = records
         self._is_taken = False
         self._awaiting_thread: int | None = None
         self._awaiting_task: asyncio.Task[Any] | None = None
+        for failure, indexes in records:
+            failure.awaited[self] = indexes
 
     def raise_in_task(self) -> NoReturn:
         """Raise the error in the running task, which has awaited the call."""
@@ -75,8 +80,10 @@ class SendFailure:
         """Let the groups continue. Repeating this is harmless."""
         self._is_taken = True
         self._awaiting_task = None
-        if self._on_taken is not None:
-            self._on_taken(self)
+        for failure, indexes in self._records:
+            failure.report(indexes)
+            unstored_sends.take_errors(failure, indexes)
+            failure.awaited.pop(self, None)
 
 
 async def let_errors_propagate() -> None:
@@ -85,35 +92,27 @@ async def let_errors_propagate() -> None:
         await asyncio.sleep(0)
 
 
-class _Pending(Protocol):
-    """A batch, or a call in the send queue."""
-
-    @property
-    def is_done(self) -> bool: ...
-    def when_done(self, callback: Callable[[], None], /) -> None: ...
-
-
 class Waiters:
     """The tasks of one loop that wait for sends. Waking the loop takes a system call, so they share that."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self._futures: dict[_Pending, list[asyncio.Future[None]]] = {}
-        self._done: deque[_Pending] = deque()
+        self._futures: dict[PendingBatch, list[asyncio.Future[None]]] = {}
+        self._done: deque[PendingBatch] = deque()
         self._is_loop_notified = False
 
-    def until_done(self, pending: _Pending) -> asyncio.Future[None]:
+    def until_outcome(self, batch: PendingBatch) -> asyncio.Future[None]:
         """Return a future for one task, which may cancel it."""
         future: asyncio.Future[None] = self.loop.create_future()
-        if pending in self._futures:
-            self._futures[pending].append(future)
+        if batch in self._futures:
+            self._futures[batch].append(future)
         else:
-            self._futures[pending] = [future]
-            pending.when_done(partial(self._notify_loop, pending))
+            self._futures[batch] = [future]
+            batch.after_outcome(partial(self._notify_loop, batch))
         return future
 
-    def _notify_loop(self, pending: _Pending) -> None:
-        self._done.append(pending)
+    def _notify_loop(self, batch: PendingBatch) -> None:
+        self._done.append(batch)
         if not self._is_loop_notified:
             self._is_loop_notified = True
             call_in_loop(self.loop, self._wake_tasks)
@@ -128,9 +127,9 @@ class Waiters:
 
     def raise_in_tasks(self, error: BaseException) -> None:
         """Raise an unexpected error in the tasks whose sends have no outcome. Their records are still retried."""
-        for pending, futures in self._futures.items():
+        for batch, futures in self._futures.items():
             for future in futures:
-                if not future.done() and not pending.is_done:
+                if not future.done() and not batch.has_outcome:
                     future.set_exception(error)
 
 

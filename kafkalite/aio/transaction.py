@@ -33,7 +33,14 @@ from kafkalite.api.options import ManyHeaders, TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.backend.protocols import Commit
-from kafkalite.errors import ConfigError, KafkaliteError, KafkaTimeoutError, TransactionStateError, noted_on
+from kafkalite.errors import (
+    ConfigError,
+    KafkaliteError,
+    KafkaTimeoutError,
+    OffsetConflictError,
+    TransactionStateError,
+    noted_on,
+)
 from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.habits import AnswersHabits
@@ -151,20 +158,24 @@ class Transaction(metaclass=AnswersHabits):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._is_open = False
+        has_moved = self._sync._scope.has_moved()
         # The tasks that outlive the block may run during its commit, and are free by then.
         self._sync._scope.end()
-        commit_or_abort = partial(self._sync.__exit__, kind, error, trace)
         if isinstance(error, GeneratorExit):
             # The coroutine is being closed, so it may not await anything. The abort continues without it.
-            self._call_queue.begin_if_open(commit_or_abort)
-            return
-
-        if error is None:
+            self._call_queue.begin_if_open(partial(self._sync._abort_block, error))
+        elif error is not None:
+            if conflict := await self._abort_block(error):
+                raise conflict from error
+        elif has_moved:
+            await shielded_outcome(self._call_queue.begin(partial(self._sync._end_block, None, has_moved=True)))
+        else:
             await self._abort_unless_written()
-            await self._commit(commit_or_abort, may_try_again=False)
-            return
+            await self._commit(partial(self._sync._end_block, None), may_try_again=False)
+
+    async def _abort_block(self, error: BaseException) -> OffsetConflictError | None:
         with noted_on(error, "aborting the transaction"):
-            await shielded_outcome(self._call_queue.begin(commit_or_abort))
+            return await shielded_outcome(self._call_queue.begin(partial(self._sync._abort_block, error)))
 
     def _block_until_written(self) -> None:
         """Wait for the writes so far, which a lookup through a blocking topic must see."""
@@ -204,8 +215,7 @@ class Transaction(metaclass=AnswersHabits):
         if error is None:
             return
 
-        with noted_on(error, "aborting the transaction"):
-            await shielded_outcome(self._call_queue.begin(partial(self._sync.__exit__, type(error), error, None)))
+        await self._abort_block(error)
         raise error
 
     async def _commit(self, commit_alone: Callable[[], None], *, may_try_again: bool) -> None:

@@ -5,6 +5,7 @@ Modules:
     connect         opens a store, and chooses its backend
     store           `Store`, which creates all other objects
     handle          the state that a store shares with them
+    rules           the kinds of calls, and what each does about earlier sends and transactions
     admin           the administrative calls
     topic           `Topic`: appends and reads
 
@@ -15,6 +16,7 @@ Modules:
     history         reads the records of one key
     tail            finds the last records of each partition
     reverse         reads from the newest record to the oldest
+    schedule        lists the scheduled records
     key_list        lists the keys of a topic
     checked_reads   makes a read count in the transaction that consumes it
     following       waits for the new records of one key

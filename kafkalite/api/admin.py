@@ -10,7 +10,7 @@ from typing import Any, Unpack
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite import config as config_table
-from kafkalite.api import enclosing
+from kafkalite.api import rules
 from kafkalite.backend.offsets import check_offset, check_partition
 from kafkalite.backend.topic_state import check_name
 from kafkalite.config import GroupConfigSettings
@@ -21,6 +21,7 @@ from kafkalite.system import lifecycle
 
 
 @lifecycle.guarded()
+@rules.declared
 class Admin(metaclass=AnswersHabits):
     """The administration of a store, available as `store.admin`: users, ACLs, groups, brokers and statistics.
 
@@ -43,6 +44,7 @@ class Admin(metaclass=AnswersHabits):
 
     # Users
 
+    @rules.other
     def users(self) -> list[str]:
         """List the users who can authenticate to a server of this store.
 
@@ -52,6 +54,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_open()
         return self._backend.admin.users()
 
+    @rules.other
     def add_user(self, name: str, password: str) -> None:
         """Add a user, or change an existing user's password (KIP-554).
 
@@ -73,6 +76,7 @@ class Admin(metaclass=AnswersHabits):
         check_password(name, password)
         self._backend.admin.add_user(name, password)
 
+    @rules.other
     def delete_user(self, name: str) -> None:
         """Delete a user.
 
@@ -94,6 +98,7 @@ class Admin(metaclass=AnswersHabits):
 
     # ACLs
 
+    @rules.other
     def acls(self) -> list[Acl]:
         """List the ACLs that apply to Kafka clients of this store.
 
@@ -107,6 +112,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_open()
         return self._backend.admin.acls()
 
+    @rules.other
     def add_acls(self, *acls: Acl) -> None:
         """Add ACLs, effective immediately.
 
@@ -124,6 +130,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_writable()
         self._backend.admin.add_acls(_checked_acls(acls))
 
+    @rules.other
     def delete_acls(self, *acls: Acl) -> None:
         """Delete ACLs. The change is atomic, except on Apache Kafka, and for more than 1,000 over `kafka://`.
 
@@ -139,6 +146,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_writable()
         self._backend.admin.delete_acls(_checked_acls(acls))
 
+    @rules.other
     def clear_acls(self) -> None:
         """Delete all ACLs and disable authorization, so that every client has full access.
 
@@ -150,6 +158,7 @@ class Admin(metaclass=AnswersHabits):
 
     # Groups
 
+    @rules.other
     def groups(self, *names: str) -> list[GroupInfo]:
         """Describe consumer groups and share groups. On Apache Kafka, share groups are not included.
 
@@ -168,6 +177,7 @@ class Admin(metaclass=AnswersHabits):
             _check_group_id(name)
         return self._backend.admin.groups(names)
 
+    @rules.change
     def alter_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the committed offsets of a group that has no members (`alterConsumerGroupOffsets`, KIP-396).
 
@@ -184,10 +194,10 @@ class Admin(metaclass=AnswersHabits):
             TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
-        enclosing.refuse_write(self._backend, "alter_offsets()")
         _check_group_id(group_id)
         self._backend.admin.alter_offsets(group_id, self._checked_offsets(offsets))
 
+    @rules.change
     def alter_share_group_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
         """Set the start offsets of a share group that has no members (`alterShareGroupOffsets`, KIP-932).
 
@@ -208,7 +218,6 @@ class Admin(metaclass=AnswersHabits):
             TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
-        enclosing.refuse_write(self._backend, "alter_share_group_offsets()")
         _check_group_id(group_id)
         self._backend.admin.alter_share_group_offsets(group_id, self._checked_offsets(offsets))
 
@@ -234,6 +243,7 @@ class Admin(metaclass=AnswersHabits):
             topic_partition = TopicPartition(topic_name, partition)
             check_offset(topic_partition, offsets[topic_partition], log_start, end)
 
+    @rules.other
     def group_settings(self, group_id: str) -> Mapping[str, Any]:
         """Return the settings that were set on a group, without those at their defaults.
 
@@ -250,6 +260,7 @@ class Admin(metaclass=AnswersHabits):
         _check_group_id(group_id)
         return self._backend.admin.group_settings(group_id)
 
+    @rules.other
     def alter_group(
         self,
         group_id: str,
@@ -280,6 +291,7 @@ class Admin(metaclass=AnswersHabits):
             )
         self._backend.admin.alter_group(group_id, changes)
 
+    @rules.change
     def delete_group(self, group_id: str) -> None:
         """Delete a group that has no members, along with its offsets.
 
@@ -292,18 +304,19 @@ class Admin(metaclass=AnswersHabits):
             TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
-        enclosing.refuse_write(self._backend, "delete_group()")
         _check_group_id(group_id)
         self._backend.admin.delete_group(group_id)
 
     # Brokers and statistics
 
     @property
+    @rules.other
     def cluster_id(self) -> str:
         """The cluster id that Kafka clients see (KIP-78). A backup has the same id as its store."""
         self._handle.check_open()
         return self._backend.admin.cluster_id()
 
+    @rules.other
     def brokers(self) -> list[BrokerInfo]:
         """List the brokers, including those that are offline, with the number of partitions on each.
 
@@ -323,6 +336,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_open()
         return self._backend.admin.brokers()
 
+    @rules.other
     def stats(self) -> "kafkalite.stats.Stats":
         """Collect statistics about the store.
 
@@ -333,6 +347,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_open()
         return self._backend.admin.stats()
 
+    @rules.other
     def disk_usage(self) -> "kafkalite.stats.DiskUsage":
         """Measure what the store's disk space is used for. The cost does not grow with the number of records.
 
@@ -346,6 +361,7 @@ class Admin(metaclass=AnswersHabits):
         self._handle.check_open()
         return self._backend.admin.disk_usage()
 
+    @rules.other
     def partition_stats(self, *topics: str) -> "list[kafkalite.stats.PartitionStats]":
         """Return the offsets, sizes and record counts of partitions.
 
@@ -369,6 +385,7 @@ class Admin(metaclass=AnswersHabits):
 
     # Files
 
+    @rules.other
     def copy_permissions(self, source: "kafkalite.Store") -> None:
         """Set the mode, group and owner of this store's files to those of another store.
 

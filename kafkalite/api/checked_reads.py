@@ -16,7 +16,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from itertools import repeat, starmap
 from operator import length_hint
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 from kafkalite.api import enclosing
 from kafkalite.api.batches import RecordBatch, decode_batch, deserialized
@@ -27,9 +27,7 @@ from kafkalite.api.positions import timestamp_of
 from kafkalite.backend.protocols import Backend, Fetched, KeyPage, Reader, Source
 from kafkalite.errors import DeserializationError
 from kafkalite.model import Position, Record
-
-if TYPE_CHECKING:
-    from kafkalite.api.transaction import Transaction
+from kafkalite.runtime import mutex
 
 T = TypeVar("T")
 
@@ -77,7 +75,18 @@ class OpenRead(NamedTuple):
     extents: Sequence[Extent]
 
 
-def transaction_of(scope: Scope | None) -> "Transaction | None":
+class Checker(Protocol):
+    """A `Transaction`, as the reads that it encloses see it. They hold its lock."""
+
+    _lock: mutex.RLock
+    _scope: Scope
+
+    def _get(self, topic: Any, key: Any, partition: int | None, *, is_tentative: bool) -> Record[Any, Any] | None: ...
+    def _count_history(self, extent: KeyExtent, *, is_tentative: bool) -> list[Fetched]: ...
+    def _count_scan(self, extent: ScanExtent) -> None: ...
+
+
+def transaction_of(scope: Scope | None) -> Checker | None:
     """Return the transaction that a scope's reads go through, if any, once it has all writes that were called.
 
     It may end at any time, so check its `_scope` while holding its lock.
@@ -85,10 +94,10 @@ def transaction_of(scope: Scope | None) -> "Transaction | None":
     if scope is None:
         return None
     if task_reads := scope.task_reads:
-        return cast("Transaction | None", task_reads.transaction())
+        return cast("Checker | None", task_reads.transaction())
     if async_transaction := scope.async_transaction:
         async_transaction._block_until_written()
-    return cast("Transaction | None", scope.transaction)
+    return cast("Checker | None", scope.transaction)
 
 
 class CheckedReader:
@@ -114,7 +123,7 @@ class CheckedReader:
         """Return the scope that encloses the caller, if the read has yet to count in it. This never blocks."""
         if not self._extents:
             return None
-        scope = enclosing.scope_of(self._backend, or_task=isinstance(self._extents[0], KeyExtent))
+        scope = enclosing.scope_of(self._backend, or_task=not isinstance(self._extents[0], FollowerExtent))
         return None if scope is self._counted_scope else scope
 
     def count(self) -> None:
@@ -131,7 +140,7 @@ class CheckedReader:
                     self._count_extent(extent, transaction, is_in_task=scope.task_reads is not None)
                 self._counted_scope = scope
 
-    def _count_extent(self, extent: Extent, transaction: "Transaction", *, is_in_task: bool) -> None:
+    def _count_extent(self, extent: Extent, transaction: Checker, *, is_in_task: bool) -> None:
         if isinstance(extent, FollowerExtent):
             enclosing.refuse_read(self._backend, f"a read of topic {extent.topic.name!r} with until=None")
         elif isinstance(extent, ScanExtent):

@@ -15,6 +15,7 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Literal, Self, Unpack, overload
 
+from kafkalite.api import rules
 from kafkalite.api.batches import RecordBatch, runs, track_loops
 from kafkalite.api.groups.batch_timer import BatchTimer
 from kafkalite.api.groups.fetcher import POLL, Ends, Fetcher
@@ -46,8 +47,11 @@ Callback = Callable[["ConsumerGroup[Any, Any]", list[TopicPartition]], object]
 CLOSE_TIMEOUT: Final = 5.0
 """Seconds that `close` waits for another thread's call to return."""
 
+_progress: Final = rules.progress.advising("pass the group to store.transaction(group), which then commits its offsets")
+
 
 @lifecycle.guarded(exempt=("member_id", "assignment", "run", "run_batches"))
+@rules.declared
 class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
     """A member of a consumer group, created by `Store.consumer_group`.
 
@@ -87,6 +91,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         self.group_id = group_id
         self.settings = dict(settings)
         self._store = store
+        self._handle = store._handle
         self._backend = store._handle.backend
         self._is_worker = is_worker
         """Whether this member runs in a worker process of a pool."""
@@ -113,6 +118,17 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         status = "" if self._session.member else ", not entered"
         return f"<ConsumerGroup {self.group_id!r}{status}>"
 
+    # What `api.rules` needs to know
+
+    def _topic_names(self) -> tuple[str, ...]:
+        return self._session.topics_with_sends()
+
+    def _confirms_itself(self) -> bool:
+        return bool(self.settings["enable_auto_commit"])
+
+    def _is_in_transaction(self) -> bool:
+        return self._transaction.is_open()
+
     # Entering and leaving
 
     def __enter__(self) -> Self:
@@ -131,6 +147,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         self._is_exit_normal = error is None
         self._session.sends.begin_exit(is_clean=error is None)
 
+    @rules.membership
     def join(self) -> None:
         """Join the group, as entering the block does. Does nothing if already joined.
 
@@ -148,6 +165,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
                 self._positions.reset()
                 self._session.join(is_worker=self._is_worker)
 
+    @rules.other
     def close(self) -> None:
         """Leave the group and release its partitions. Calling it again does nothing.
 
@@ -158,7 +176,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
         """
         # Closing the whole store is not a regular end for a loop, which then has to raise `ClosedError`.
-        if not self._store._handle.is_closed:
+        if not self._handle.is_closed:
             self._session.closer.record()
 
         try:
@@ -191,6 +209,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             self._fetcher.requester = None
             session.leave(commits=self._positions.offsets_in_doubt is None)
 
+    @rules.other
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any thread or signal handler.
 
@@ -214,6 +233,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         """Iterate over the records, waiting for new ones until `stop` is called. Same as `records()`."""
         return self.records()
 
+    @rules.iteration
     def records(
         self, *, until: Literal["end"] | None = None, max_records: int | None = None, timeout: float | None = None
     ) -> Iterator[Record[K, V]]:
@@ -276,6 +296,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         track_loops(batch, loops)
         return batch
 
+    @rules.iteration
     def batches(
         self,
         *,
@@ -337,6 +358,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         return size
 
     @lifecycle.resumable
+    @rules.poll
     def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
@@ -371,6 +393,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
 
     # Offsets
 
+    @_progress
     def commit(
         self,
         offsets: Mapping[TopicPartition, int] | None = None,
@@ -407,9 +430,10 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             self._transaction.refuse_call("commit()")
             self._positions.commit(offsets, metadata, limits)
 
-    # The asyncio API needs this guard. `commit` has its own, and saves the cost of a second one.
-    _guarded_commit = lifecycle.call(_commit)
+    # The asyncio API needs the guard and the rules. `commit` has its own, and saves the cost of second ones.
+    _guarded_commit = lifecycle.call(_progress(_commit))
 
+    @rules.other
     def committed(self) -> dict[TopicPartition, int | None]:
         """Look up the group's committed offsets.
 
@@ -420,6 +444,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             member = self._session.checked_member()
             return {partition: member.committed(key) for key, partition in self._session.partitions().items()}
 
+    @rules.other
     def position(self) -> dict[TopicPartition, int]:
         """Look up this member's positions.
 
@@ -433,16 +458,19 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             return self._positions.current()
 
     @property
+    @rules.other
     def member_id(self) -> str:
         """This member's id in the group, or an empty string if it has not joined."""
         member = self._session.member
         return member.member_id if member is not None else ""
 
     @property
+    @rules.other
     def assignment(self) -> list[TopicPartition]:
         """The partitions currently assigned to this member, sorted."""
         return self._session.assignment()
 
+    @rules.seek
     def seek(self, partition: TopicPartition, offset: int | Literal["earliest", "latest"]) -> None:
         """Move this member's position in a partition. With auto-commit, the new position is also committed.
 
@@ -460,6 +488,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             self._transaction.refuse_call("seek()")
             self._positions.seek(partition, offset)
 
+    @rules.other
     def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
 
@@ -475,6 +504,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             if self._session.in_flight is not None and self._session.in_flight.partition in paused:
                 self._session.in_flight.interrupt()
 
+    @rules.other
     def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
 
@@ -488,6 +518,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             paused = self._session.checked_member().paused
             paused.difference_update([self._session.key_of(partition) for partition in partitions])
 
+    @rules.membership
     def lag(self) -> dict[TopicPartition, int]:
         """Measure the lag from this member's positions. `Admin.groups` measures it from the committed offsets.
 
@@ -495,7 +526,6 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
             The number of offsets left to read in each assigned partition.
         """
         with Call(self._session):
-            self._session.store_own_sends()
             positions = self.position()
             lags = {}
             for key, partition in self._session.partitions().items():
@@ -503,6 +533,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
                 lags[partition] = max(0, end - positions[partition])
             return lags
 
+    @rules.other
     def members(self) -> dict[str, list[TopicPartition]]:
         """List the members of the group.
 
@@ -566,6 +597,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         **options: Unpack[PoolOptions[Topic[Any, Any]]],
     ) -> None: ...
     @accepts_numpy
+    @rules.change.advising("run the pool outside the transaction")
     def run(
         self,
         handler: Callable[..., object],
@@ -694,6 +726,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         **options: Unpack[BatchPoolOptions[Topic[Any, Any]]],
     ) -> None: ...
     @accepts_numpy
+    @rules.change.advising("run the pool outside the transaction")
     def run_batches(
         self,
         handler: Callable[..., object],

@@ -5,9 +5,9 @@ write cannot join the transaction instead, because it promises an offset and a s
 context variable reaches code that only seems to be inside the block, such as the caller of a suspended generator. A
 wrong refusal is loud, whereas a wrong join would lose records.
 
-Nothing is reset by a token, because a block may end in another context than it began in, as FastAPI's dependencies do.
-Instead, all copies of a context share one `Scope` object, which counts until it has ended. That also frees a task or a
-thread that outlives the block.
+All copies of a context share one `Scope` object, which counts until it has ended. That frees a task or a thread that
+outlives the block. If a block ends in another context than it began in, as a FastAPI dependency with a plain `def`
+does, it has not enclosed all of its code, and its transaction is refused (`Scope.has_moved`).
 
 A block that a generator has entered also counts wherever that generator is resumed (`runtime.generators`). If it is
 `autocommit`, it counts only there, because the caller's writes would otherwise bypass the caller's transaction.
@@ -16,7 +16,7 @@ A block that a generator has entered also counts wherever that generator is resu
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from types import FrameType
 from typing import Any, Final, Protocol
 
@@ -29,8 +29,12 @@ AFTER_THE_TRANSACTION: Final = "call it after the transaction"
 UNCHECKED_READ: Final = "To read without a check, use `with store.autocommit():`"
 """The advice for a read that a transaction cannot check."""
 
-_blocks: Final = ContextVar[Any]("kafkalite.enclosing", default=generators.open_blocks)
-"""A tuple of the context's blocks, outermost first. In place of an empty one, it has the open blocks of generators."""
+_generator_scopes: Final[set[Scope]] = set()
+"""The scopes that are open in generators. Their `autocommit` blocks matter only inside a scope, and so cost nothing."""
+_blocks: Final = ContextVar[Any]("kafkalite.enclosing", default=_generator_scopes)
+"""A tuple of the context's blocks, outermost first. In place of an empty one, it has `_generator_scopes`."""
+_entries: Final = ContextVar[None]("kafkalite.entries")
+"""Only its tokens matter: resetting one fails in any other context."""
 
 may_be_enclosed: Final[Callable[[], object]] = _blocks.get
 """Returns a false value if no transaction encloses the caller. It runs no Python code, so hot paths call it first."""
@@ -62,7 +66,7 @@ class Scope:
     groups. That of a task has `task_reads`, and restricts nothing.
     """
 
-    __slots__ = ("_forks", "async_transaction", "backend", "generator", "task_reads", "transaction", "within")
+    __slots__ = ("_entry", "_forks", "async_transaction", "backend", "generator", "task_reads", "transaction", "within")
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
@@ -76,6 +80,7 @@ class Scope:
         """The generator that has the `with` statement, if any."""
         self.within: Sequence[Block] = ()
         """The blocks of generators that were running when this one was entered."""
+        self._entry: Token[None] | None = None
         self._forks: int | None = None
         """Identifies the process in which the scope has begun. None before that, and once it has ended."""
 
@@ -91,11 +96,24 @@ class Scope:
     def enter(self, caller: FrameType | None = None) -> None:
         """Enclose the current context. `caller` is the frame that has called `__enter__`."""
         self.within = generators.running_blocks()
+        if caller is not None:
+            self._entry = _entries.set(None)
         if generator := generators.owner_of(caller):
             self.generator = generator
+            _generator_scopes.add(self)
             generators.add(generator, self)
         _blocks.set((*_context_blocks(), self))
         _announce_entry()
+
+    def has_moved(self) -> bool:
+        """At the end of a `with` block, return whether it has begun in another context. Only the first call tells."""
+        entry, self._entry = self._entry, None
+        if entry is not None:
+            try:
+                _entries.reset(entry)
+            except ValueError:
+                return True
+        return False
 
     def end(self) -> None:
         """Enclose nothing from now on, in any context. Repeating this is harmless."""
@@ -105,6 +123,7 @@ class Scope:
         self.task_reads = None
         if generator := self.generator:
             generators.remove(generator, self)
+            _generator_scopes.discard(self)
             self.generator = None
         if _blocks.get():
             _set_context_blocks(_context_blocks())
@@ -165,13 +184,13 @@ def _announce_entry() -> None:
 
 def _context_blocks() -> tuple[Block, ...]:
     blocks = _blocks.get()
-    if blocks is generators.open_blocks:
+    if blocks is _generator_scopes:
         return ()
     return tuple(block for block in blocks if block.is_active())
 
 
 def _set_context_blocks(blocks: tuple[Block, ...]) -> None:
-    _blocks.set(blocks or generators.open_blocks)
+    _blocks.set(blocks or _generator_scopes)
 
 
 def _enclosing_blocks() -> Sequence[Block]:

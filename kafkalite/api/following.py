@@ -76,7 +76,7 @@ class Follower:
             try:
                 return self._reader.take(decode, 0)
             except StopIteration:
-                write_order.try_store_sends(self._backend, self._topic_names, timeout)
+                write_order.sends_to(self._backend, self._topic_names).try_store(timeout)
         return self._reader.take(decode, timeout)
 
 

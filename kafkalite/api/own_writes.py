@@ -7,15 +7,12 @@ If a key has no more new records than that at the commit, they are the task's ow
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kafkalite.api import enclosing
 from kafkalite.backend.protocols import Backend, Commit
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.records import batch
-
-if TYPE_CHECKING:
-    from kafkalite.api.transaction import Transaction
 
 
 class OwnWrites:
@@ -51,7 +48,7 @@ class OwnWrites:
 class TaskReads:
     """Connects the reads and direct writes of a task with its transaction, which `transaction` begins if necessary."""
 
-    def __init__(self, transaction: "Callable[[], Transaction | None]") -> None:
+    def __init__(self, transaction: Callable[[], Any]) -> None:
         self.transaction = transaction
         self._by_topic: dict[str, OwnWrites] = {}
 
@@ -83,13 +80,8 @@ def record_deletion(backend: Backend, topic_name: str, raw_key: bytes | None = N
         task_reads.own_writes(topic_name).record(None if raw_key is None else [raw_key])
 
 
-def record_send(backend: Backend, topic: Any, key: object) -> None:
-    """Count a producer's send to a blocking topic or a name, if the caller is a task."""
-    record_sends(backend, topic, (key,))
-
-
 def record_sends(backend: Backend, topic: Any, keys: Iterable[Any] | None) -> None:
-    """Like `record_send`, for `send_many`. This consumes no iterator."""
+    """Count a producer's sends to a blocking topic or a name, if the caller is a task. This consumes no iterator."""
     task_reads = enclosing.task_reads_of(backend)
     if task_reads is None or keys is None:
         return

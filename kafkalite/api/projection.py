@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from kafkalite.api import enclosing
+from kafkalite.api import rules
 from kafkalite.api.batches import decode_records
 from kafkalite.api.handle import DEFAULT_TIMEOUT, Owner
 from kafkalite.api.options import Connection
@@ -50,6 +50,7 @@ WARNING_SECONDS: Final = 60.0
 """How long `run` waits before it logs the reason."""
 
 
+@rules.declared
 class Projection[K, V]:
     """Keeps tables of your own database up to date with a topic. Returned by `Store.projection`.
 
@@ -75,6 +76,7 @@ class Projection[K, V]:
         _check_function(apply)
         self.name = name
         self._store = store
+        self._handle = store._handle
         self._new_transaction = new_transaction
         self._topic = topic
         self._topics = store._handle.backend.topics
@@ -96,10 +98,12 @@ class Projection[K, V]:
     def __repr__(self) -> str:
         return f"<Projection {self.name!r} of topic {self._topic.name!r}>"
 
+    @rules.catch_up
     def catch_up(self, timeout: float | None = DEFAULT_TIMEOUT) -> int:
         """Apply everything that was stored before this call, in one database transaction.
 
-        It first stores this process's earlier sends to the topic. An exception from your function rolls the database
+        It first stores this process's earlier sends to the topic. If they do not fit into the store, it applies what is
+        stored, which may make room for them, and tries once more. An exception from your function rolls the database
         back, and reaches the caller. The next call starts at the same position.
 
         Args:
@@ -111,6 +115,7 @@ class Projection[K, V]:
 
         Raises:
             KafkaTimeoutError: The timeout has passed. Nothing was applied.
+            StoreFullError: An earlier send still does not fit. The stored records were applied.
             OffsetOutOfRangeError: The projection must be rebuilt. It was built from another topic, the store has lost
                 records that were applied, or retention has removed records that were not.
             DeserializationError: A record does not match the topic's types. Nothing was applied.
@@ -119,8 +124,7 @@ class Projection[K, V]:
         """
         check_timeout(timeout)
         deadline = Deadline(timeout)
-        self._check_call()
-        lifecycle.call(self._topic._store_sends)()
+        self._handle.check_open()
 
         pauses = _pauses(MAX_RETRY_SLEEP_SECONDS)
         while True:
@@ -137,6 +141,7 @@ class Projection[K, V]:
                 self._update_group()
                 return count
 
+    @rules.follow
     def run(self) -> None:
         """Apply records as they are stored, until `stop` is called.
 
@@ -149,13 +154,14 @@ class Projection[K, V]:
             TransactionStateError: The call is inside a transaction of the store or of the connection, or your function
                 has ended the database's transaction.
         """
-        self._check_call()
+        self._handle.check_open()
         try:
             self._follow()
             self._update_group()
         finally:
             self._stop_requested = False
 
+    @rules.other
     def stop(self) -> None:
         """Make `run` return after its current database transaction. Safe to call from any thread or signal handler.
 
@@ -163,9 +169,8 @@ class Projection[K, V]:
         """
         self._stop_requested = True
 
-    def _check_call(self) -> None:
-        self._store._handle.check_open()
-        enclosing.refuse_read(self._store._handle.backend, f"projection {self.name!r}")
+    def _topic_names(self) -> tuple[str]:
+        return (self._topic.name,)
 
     def _follow(self) -> None:
         is_verified = False
@@ -272,7 +277,7 @@ class Projection[K, V]:
     @lifecycle.call
     def _cut(self) -> Bounds:
         """Return the topic's current bounds. Raises `TryAgainError` unless they are a cut."""
-        self._store._handle.check_open()
+        self._handle.check_open()
         state = self._topic._state
         with _retrying_outages():
             bounds = self._topics.settled_bounds(state)
@@ -287,10 +292,10 @@ class Projection[K, V]:
         source = self._topic._topic_source
         ranges = position.ranges(bounds, source.topic.added_start_offset)
         with _retrying_outages():
-            reader = self._store._handle.backend.reader([source._replace(ranges=ranges)], follow=False, wait=None)
+            reader = self._handle.backend.reader([source._replace(ranges=ranges)], follow=False, wait=None)
 
         while True:
-            self._store._handle.check_open()
+            self._handle.check_open()
             try:
                 with _retrying_outages():
                     fetched = reader.take(lambda fetched: fetched, None)

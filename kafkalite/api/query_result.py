@@ -6,9 +6,9 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, SupportsIndex, cast, overload
 
-from kafkalite.api import enclosing
+from kafkalite.api import enclosing, rules
 from kafkalite.api.display import Preview
-from kafkalite.backend.protocols import Backend
+from kafkalite.api.handle import Handle
 from kafkalite.errors import KafkaliteError, UnsupportedError
 from kafkalite.model import RowChange
 from kafkalite.runtime.habits import refuse_pickling
@@ -173,6 +173,7 @@ class RowSource(Protocol):
         """Run the query, and return its result as a table of this library."""
 
 
+@rules.declared
 class QueryResult(Iterator[Row]):
     """The result of `Store.sql`. Iterate over its rows or convert it to a table, while the store is open.
 
@@ -188,30 +189,32 @@ class QueryResult(Iterator[Row]):
 
     __reduce__ = refuse_pickling("QueryResult")
 
-    def __init__(self, source: RowSource, backend: Backend) -> None:
-        self._backend = backend
+    def __init__(self, source: RowSource, handle: Handle) -> None:
+        self._handle = handle
         self.is_endless = source.is_endless
         self.may_retract = source.may_retract
         self._source = source
         self._rows = cast("GeneratorType[Row, None, None]", _named_rows(source))
 
     @property
+    @rules.detached
     def columns(self) -> tuple[str, ...]:
         """The column names. Empty for EMIT CHANGES on a topic that has neither records nor a value type.
 
         For a query with `*`, the names depend on the records, so this starts the query and may raise `QueryError`.
         """
-        with enclosing.suspended():
-            return tuple(self._source.columns)
+        return tuple(self._source.columns)
 
     @property
+    @rules.other
     def warnings(self) -> list[str]:
         """The warnings of a streaming query so far: one, if it has left out records that were late for their window."""
         return list(self._source.warnings)
 
+    @rules.query.declare
     def __next__(self) -> Row:
         if enclosing.may_be_enclosed():
-            refuse_query(self._backend)
+            rules.apply(QueryResult.__next__, self)
         return next(self._rows)
 
     def __repr__(self) -> str:
@@ -225,8 +228,7 @@ class QueryResult(Iterator[Row]):
         if self.is_endless:
             return Preview(self.columns, (), "(a streaming query: iterate over it for its rows)")
         try:
-            refuse_query(self._backend)
-            rows = list(islice(self._source.rows(), SHOWN_ROWS + 1))
+            rows = self._first_rows()
         except KafkaliteError as error:
             return Preview((), (), f"<QueryResult: {error!r}>")
 
@@ -241,9 +243,14 @@ class QueryResult(Iterator[Row]):
         caption = "; ".join(remarks)
         return Preview(columns, rows[:SHOWN_ROWS], f"({caption})")
 
+    @rules.query
+    def _first_rows(self) -> list[Sequence[Any]]:
+        return list(islice(self._source.rows(), SHOWN_ROWS + 1))
+
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.arrow().__arrow_c_stream__(requested_schema)
 
+    @rules.query
     def arrow(self) -> "pa.Table":
         """Run the query to completion.
 
@@ -254,9 +261,9 @@ class QueryResult(Iterator[Row]):
             QueryError: DuckDB cannot finish the query.
             UnsupportedError: The query has EMIT CHANGES.
         """
-        refuse_query(self._backend)
         return self._source.table("arrow")
 
+    @rules.query
     def df(self) -> "pd.DataFrame":
         """Run the query to completion.
 
@@ -270,6 +277,7 @@ class QueryResult(Iterator[Row]):
         frame: pd.DataFrame = self._data_frame("df", "pandas")
         return frame
 
+    @rules.query
     def pl(self) -> "pl.DataFrame":
         """Run the query to completion.
 
@@ -283,6 +291,7 @@ class QueryResult(Iterator[Row]):
         frame: pl.DataFrame = self._data_frame("pl", "polars")
         return frame
 
+    @rules.query
     def to_parquet(self, path: str | os.PathLike[str]) -> int:
         """Run the query to completion, and write its result as a Parquet file.
 
@@ -305,11 +314,12 @@ class QueryResult(Iterator[Row]):
         from kafkalite.api.export.parquet import write_parquet  # noqa: PLC0415  (it needs the extra)
 
         self._check_exportable()
-        with replacing(path, self._backend.file_access()) as file:
+        with replacing(path, self._handle.backend.file_access()) as file:
             # Read the types only after running the query, which may widen them.
             table = self._source.table("arrow")
             return write_parquet(file, table, self._source.types)
 
+    @rules.query
     def to_csv(self, path: str | os.PathLike[str], *, raw: bool = False) -> int:
         """Run the query to completion, and write its result as a CSV file with a header, in UTF-8.
 
@@ -334,14 +344,13 @@ class QueryResult(Iterator[Row]):
         from kafkalite.api.export.files import replacing, write_csv  # noqa: PLC0415  (slow to import)
 
         self._check_exportable()
-        with replacing(path, self._backend.file_access()) as file:
+        with replacing(path, self._handle.backend.file_access()) as file:
             rows = self._source.rows()
             # The columns are final only after the first row has been read.
             first_rows = list(islice(rows, 1))
             return write_csv(file, self._source.columns, chain(first_rows, rows), raw=raw)
 
     def _check_exportable(self) -> None:
-        refuse_query(self._backend)
         if self.is_endless:
             raise UnsupportedError(
                 "a query with EMIT does not end, so it cannot be exported: remove the EMIT clause to export the "
@@ -350,17 +359,11 @@ class QueryResult(Iterator[Row]):
 
     def _data_frame(self, method: str, package: TableFormat) -> Any:
         """Return the result as a DataFrame of `package`. `method` is the caller's name, for the error message."""
-        refuse_query(self._backend)
         try:
             return self._source.table(package)
         except ModuleNotFoundError as error:
             # The original error may name only a dependency of the package, such as numpy.
             raise UnsupportedError(f"{method}() needs {package}: pip install {package}") from error
-
-
-def refuse_query(backend: Backend) -> None:
-    """Raise `TransactionStateError` if a transaction of this store encloses the caller."""
-    enclosing.refuse_read(backend, "the result of an SQL query")
 
 
 def _named_rows(source: RowSource) -> Iterator[Row]:

@@ -16,7 +16,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Final, Literal, Self
 
-from kafkalite.api import enclosing
+from kafkalite.api import enclosing, rules
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.groups.acquisitions import Acquisitions, Unacknowledged
 from kafkalite.api.groups.closer import Closer
@@ -55,6 +55,7 @@ _UNLIMITED: Final = -1
 
 
 @lifecycle.guarded(exempt=("archived_count", "run"))
+@rules.declared
 class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
     """A member of a share group: a job queue over topics (KIP-932).
 
@@ -83,6 +84,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         self._closed = True
         self._store = store
         """Keeps the store open as long as this group is in use."""
+        self._handle = store._handle
         self._backend = store._handle.backend
         self._config = config
         self._is_worker = is_worker
@@ -103,12 +105,25 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         return f"<ShareGroup {self.group_id!r} of {self._backend.location!r}{status}>"
 
     @property
+    @rules.other
     def archived_count(self) -> int:
         """The number of records that this member archived because they were rejected or reached the delivery limit."""
         return self._acquisitions.archived_count
 
+    # What `api.rules` needs to know
+
+    def _topic_names(self) -> Iterable[str]:
+        return self._acquisitions.topic_names
+
+    def _confirms_itself(self) -> bool:
+        return True
+
+    def _is_in_transaction(self) -> bool:
+        return False
+
     # Membership
 
+    @rules.membership
     def __enter__(self) -> Self:
         self._check_open()
         if not self._is_entered:
@@ -143,6 +158,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         if not getattr(self, "_closed", True) and self._is_entered and self._acquisitions.is_usable:
             exiting.leaked(self, self.close)
 
+    @rules.other
     def close(self) -> None:
         """Write the acknowledgements, release all other records, and leave the group. Later calls do nothing.
 
@@ -154,7 +170,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
                 be delivered again.
         """
         # Closing the whole store is not a regular end for a loop, which then has to raise `ClosedError`.
-        if not self._store._handle.is_closed:
+        if not self._handle.is_closed:
             self._closer.record()
         self._close()
 
@@ -170,6 +186,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
                 self._closed = True
                 self._acquisitions.leave()
 
+    @rules.other
     def stop(self) -> None:
         """Stop the running iteration, `poll` or `run`, or else the next one, as if there were no more records.
 
@@ -211,6 +228,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         """Iterate over the records, waiting for new ones until `stop` is called. Same as `records()`."""
         return self.records()
 
+    @rules.iteration
     def records(
         self, until: Literal["end"] | None = None, *, max_records: int | None = None, timeout: float | None = None
     ) -> Iterator[ShareRecord[K, V]]:
@@ -254,13 +272,13 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         def start_offsets() -> dict[TopicPartition, int]:
             return {TopicPartition(row["topic"], row["partition"]): row["start offset"] for row in member.describe()}
 
-        self._acquisitions.store_sends_to_topics()
         topics = self._backend.topics
         ends = member.end_offsets()
         states = [topics.recent(source.topic) for source in self._config.sources]
         return GroupLaps(topics, states, ends, start_offsets)
 
     @lifecycle.resumable
+    @rules.poll
     def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll` that your loop has passed, and return more.
 
@@ -293,7 +311,6 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         check_timeout(timeout)
         deadline = Deadline(timeout)
         acquisitions = self._checked_acquisitions()
-        enclosing.refuse_delivery(self._backend, self.group_id)
 
         with self._closer, self._exclusive():
             acquisitions.confirm(is_poll=True)
@@ -420,6 +437,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
     # Acknowledging
 
+    @rules.progress
     def accept(self, record: Record[K, V]) -> None:
         """Mark a record as processed.
 
@@ -432,10 +450,9 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        enclosing.refuse_write(self._backend, "group.accept()")
-        enclosing.refuse_progress_in_iterable(self.group_id)
         self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.ACCEPT)
 
+    @rules.other
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
 
@@ -452,6 +469,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         """
         self._give_back(record, AcknowledgeType.RELEASE, delay)
 
+    @rules.other
     def defer(self, record: Record[K, V], delay: float | timedelta) -> None:
         """Have a record delivered again later, without counting this delivery: a rate limit is reached, for example.
 
@@ -493,6 +511,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
             seconds = max(seconds, MIN_DEFERRAL)
         acquisitions.acknowledge(record, kind, seconds)
 
+    @rules.progress
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
 
@@ -502,9 +521,9 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         Raises:
             InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
         """
-        enclosing.refuse_write(self._backend, "group.reject()")
         self._checked_acquisitions().acknowledge(_checked_record(record), AcknowledgeType.REJECT)
 
+    @rules.progress
     def commit(self) -> None:
         """Write all acknowledgements now. When this returns, they are as durable as any other commit to the store.
 
@@ -517,12 +536,12 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
             StoreBusyError: The write lock was not available in time. The acknowledgements remain queued.
             StoreFullError: The disk is full. The acknowledgements remain queued.
         """
-        enclosing.refuse_write(self._backend, "group.commit()")
         self._checked_acquisitions().commit()
 
     # Workers
 
     @accepts_numpy
+    @rules.change.advising("run the pool outside the transaction")
     def run(
         self,
         handler: Callable[[ShareRecord[K, V]], object] | Callable[[ShareRecord[K, V], Any], object],
@@ -605,6 +624,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
     # Inspecting
 
+    @rules.membership
     def lag(self) -> dict[TopicPartition, int]:
         """Count the unfinished records: those not delivered yet, in flight, or waiting to be delivered again.
 
@@ -615,10 +635,10 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
             UnsupportedError: The store is an Apache Kafka cluster.
         """
         acquisitions = self._checked_acquisitions()
-        acquisitions.store_sends_to_topics()
         lags = acquisitions.member.lag()
         return dict(sorted(lags.items()))
 
+    @rules.other
     def describe(self) -> list[dict[str, object]]:
         """Return the state of the group's partitions, for debugging.
 

@@ -17,7 +17,7 @@ from typing import Any, Self, TypeVar, Unpack, overload
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite import config as config_table
-from kafkalite.api import enclosing, topic_reads
+from kafkalite.api import enclosing, rules, topic_reads
 from kafkalite.api.admin import Admin
 from kafkalite.api.batches import Batches
 from kafkalite.api.checked_reads import CheckedRuns
@@ -25,9 +25,10 @@ from kafkalite.api.following import Follower
 from kafkalite.api.handle import Handle, finish_sends, producer_defaults
 from kafkalite.api.options import Connection, GroupOptions, ShareOptions, TopicOptions
 from kafkalite.api.producer import Producer
-from kafkalite.api.query_result import QueryResult, refuse_query
+from kafkalite.api.query_result import QueryResult
 from kafkalite.api.topic import Topic, encoder_of
 from kafkalite.api.writing.callbacks import is_in_producer_callback
+from kafkalite.api.writing.unstored_sends import unstored_sends
 from kafkalite.backend.protocols import Backend, RemoteAccess, ShareConfig
 from kafkalite.backend.topic_state import TopicState, check_name, check_partitions
 from kafkalite.config import ConfigMapping, ProducerSettings, StoreSettings
@@ -63,6 +64,7 @@ def given_store_settings(
 
 
 @lifecycle.guarded(exempt=("location", "admin"))
+@rules.declared
 class Store(metaclass=AnswersHabits, built_from=Handle):
     """An open store, returned by `kafkalite.connect`. It is a context manager, and is thread-safe.
 
@@ -85,16 +87,19 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         return f"<Store {self.location!r}{suffix}>"
 
     @property
+    @rules.other
     def location(self) -> str:
         """The store's path or URL."""
         return self._backend.location
 
     @property
+    @rules.other
     def path(self) -> Path:
         """The path of the store's file or directory. Raises `UnsupportedError` for a `kafka://` connection."""
         return local_engine(self._backend, "path").place.path
 
     @property
+    @rules.other
     def admin(self) -> Admin:
         """The administration of this store: users, ACLs, groups, brokers and statistics."""
         return Admin(self)
@@ -135,6 +140,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     def topic(
         self, name: str, *, key: type[K] | Serde[K], value: "TypeForm[V]", **options: Unpack[TopicOptions]
     ) -> Topic[K, V]: ...
+    @rules.other
     def topic(
         self,
         name: str,
@@ -209,6 +215,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         return Topic(self, state, key_serde, value_serde)
 
+    @rules.other
     def topics(self) -> list[str]:
         """List the topics.
 
@@ -218,6 +225,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         self._handle.check_open()
         return self._backend.topics.names()
 
+    @rules.change
     def delete_topic(self, name: str) -> None:
         """Delete a topic and all its records.
 
@@ -229,10 +237,10 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             TransactionStateError: The call is inside a transaction of this store, and would not be part of it.
         """
         self._handle.check_writable()
-        enclosing.refuse_write(self._backend, "delete_topic()")
         check_name(name)
         self._backend.topics.delete(name)
 
+    @rules.scan
     def read(
         self, topics: Sequence[str | Topic[Any, Any]], *, start: Position = "earliest", until: Until = "end"
     ) -> Iterator[Record[Any, Any]]:
@@ -266,15 +274,13 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             raise ConfigError(f"topics={topics!r} is a single topic: pass [{topics!r}]")
 
         handles = [self._own_topic(topic) for topic in topics]
-        self._store_sends(handles, until)
         read = topic_reads.open_topics(self._backend, handles, start, until)
         if until is None:
             read = read._replace(reader=Follower(read.reader, self._backend, [topic.name for topic in handles]))
         return Batches[Any, Any](CheckedRuns(self._backend, read), self).records()
 
-    def _store_sends(self, topics: Sequence[str | Topic[Any, Any]], until: Until) -> None:
-        for topic in topics:
-            self._own_topic(topic)._store_sends(until=until)
+    def _topic_names(self) -> list[str]:
+        return list(unstored_sends.by_topic)
 
     def _own_topic(self, topic: str | Topic[Any, Any]) -> Topic[Any, Any]:
         """Return an existing topic of this store, given a handle or a name. With a name, keys and values are bytes."""
@@ -287,6 +293,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         encoder_of(topic, self._backend)  # raises ConfigError unless the topic belongs to this store
         return topic
 
+    @rules.query
     def sql(
         self,
         query: str,
@@ -329,7 +336,6 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             TransactionStateError: The call, or the use of its result, is inside a transaction of this store.
         """
         self._handle.check_open()
-        refuse_query(self._backend)
         try:
             from kafkalite.sql.query import run
         except ModuleNotFoundError as error:
@@ -339,10 +345,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         if isinstance(parameters, list):
             parameters = tuple(parameters)
         parameters = plain_parts(parameters)
-        # In a task, the query's own lookups must not become preconditions.
-        with enclosing.suspended():
-            return QueryResult(run(self, query, parameters, topics), self._backend)
+        return QueryResult(run(self, query, parameters, topics), self._handle)
 
+    @rules.other
     def projection(
         self, name: str, topic: Topic[K, V], connection: Connection, apply: Callable[[Record[K, V], Any], object]
     ) -> "kafkalite.Projection[K, V]":
@@ -374,6 +379,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
     # Producers
 
+    @rules.other
     def producer(self, *, config: ConfigMapping | None = None, **settings: Unpack[ProducerSettings]) -> Producer:
         """Create a producer, which sends records in batches.
 
@@ -395,6 +401,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         producer._claim()
         return producer
 
+    @rules.other
     def transaction(self, group: "kafkalite.ConsumerGroup[Any, Any] | None" = None) -> "kafkalite.Transaction":
         """Create a transaction without a producer. Any number of threads and tasks may each have one open.
 
@@ -423,6 +430,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         handle.children.add(transaction)
         return transaction
 
+    @rules.other
     def autocommit(self) -> contextlib.AbstractContextManager[None]:
         """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
 
@@ -474,6 +482,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     def consumer_group(
         self, group_id: str, topics: Sequence[Topic[Any, Any] | str | re.Pattern[str]], **options: Unpack[_GroupOptions]
     ) -> "kafkalite.ConsumerGroup[Any, Any]": ...
+    @rules.other
     def consumer_group(
         self,
         group_id: str,
@@ -532,6 +541,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     def share_group(
         self, group_id: str, topics: Sequence[str | Topic[Any, Any]], **options: Unpack[_ShareOptions]
     ) -> "kafkalite.ShareGroup[Any, Any]": ...
+    @rules.other
     def share_group(
         self,
         group_id: str,
@@ -592,6 +602,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
     # The store as a whole
 
+    @rules.other
     def alter(
         self,
         *,
@@ -620,11 +631,13 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         self._backend.admin.alter(changes)
 
     @property
+    @rules.other
     def settings(self) -> Mapping[str, Any]:
         """The store's current settings, including `durability`. Raises `UnsupportedError` on Apache Kafka."""
         self._handle.check_open()
         return self._backend.admin.settings()
 
+    @rules.other
     def ping(self) -> None:
         """Check that the store is still at its location, or that the broker responds.
 
@@ -635,8 +648,11 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         self._handle.check_open()
         self._backend.admin.ping()
 
+    @rules.flush
     def flush(self, timeout: float | None = 60.0) -> None:
-        """Wait until everything committed so far is on disk.
+        """Store this process's earlier sends, and wait until everything committed so far is on disk.
+
+        If a send cannot be stored, this still flushes what is stored, and then raises the send's error.
 
         After an `OutcomeUnknownError`, this also resolves that commit: once this returns, it is either visible, or will
         never be stored.
@@ -647,6 +663,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         Raises:
             StoreBusyError: Another process held a store lock for longer than `timeout`.
             OutcomeUnknownError: Another process's flush took longer than `timeout`. Call this again.
+            StoreFullError: An earlier send does not fit. Its producer keeps retrying it.
             StoreFailedError: The flush failed. Recent records may not be on disk.
             StoreGoneError: The store was deleted while it was open.
             UnsupportedError: The store is an Apache Kafka cluster.
@@ -661,6 +678,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             timeout = deadline.timeout()
         self._backend.admin.flush(timeout)
 
+    @rules.other
     def check(self, *, progress: Progress | None = None) -> "kafkalite.reports.CheckReport":
         """Verify the whole journal and compare the index with it. Other processes may keep writing.
 
@@ -679,6 +697,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         return check_open_store(local_engine(self._backend, "check()"), progress)
 
+    @rules.backup
     def backup(
         self, path: str | os.PathLike[str], *, progress: Progress | None = None
     ) -> "kafkalite.reports.BackupReport":
@@ -687,6 +706,8 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         The backup is a consistent snapshot: it contains everything that was visible at the time of the call, and each
         later commit either entirely or not at all. It is closed cleanly, so it opens without recovery, even read-only.
         Records are not verified; call `check()` on the backup for that.
+
+        It makes one attempt to store this process's earlier sends, and proceeds without them if the store is full.
 
         Deleted records keep their space until they are copied. If appends need that space, the backup restarts. A crash
         leaves `<path>-unfinished`, which the next backup removes.
@@ -715,6 +736,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         return backup(local_engine(self._backend, "backup()"), path, progress)
 
+    @rules.other
     def compact(self, *, purge: bool = False, progress: Progress | None = None) -> "kafkalite.reports.CompactReport":
         """Apply retention, compact topics, merge small batches and reclaim disk space now, like the background cleaner.
 
@@ -743,6 +765,7 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             return self._backend.admin.compact(bool(purge))
         return cleaner_of(engine_of(self)).compact(purge, progress)
 
+    @rules.other
     def close(self) -> None:
         """Flush and close the store, along with its producers and groups. Calling it again does nothing.
 

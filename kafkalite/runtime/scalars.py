@@ -60,7 +60,7 @@ def _numeric_parameters(function: Callable[..., Any]) -> frozenset[int | str]:
     if not names:
         return frozenset()
 
-    code = function.__code__
+    code = getattr(function, "__wrapped__", function).__code__
     positional_names = code.co_varnames[: code.co_argcount]
     positions = {index for index, name in enumerate(positional_names) if name in names}
     return frozenset(names | positions)

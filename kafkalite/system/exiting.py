@@ -57,18 +57,21 @@ class _ExitState:
     def reset(self) -> None:
         self.has_lost_records = False
         self.has_closed_stores = False
+        self.has_child_finalizer = False
+        """Whether `multiprocessing` has started this very process, and so runs `_close_all_in_child` at its end."""
 
 
 _exit_state: Final = _ExitState()
 at_fork(in_child=_exit_state.reset)
 
 
-def may_end_without_closing() -> bool:
-    """Return whether the exit may skip closing the open stores.
+def may_end_without_closing(*, is_inherited: bool) -> bool:
+    """Return whether the exit may skip closing an object, which `is_inherited` if the parent process has opened it.
 
-    A daemon child of `multiprocessing` is terminated without notice. And an `atexit` function may run after ours.
+    A daemon child of `multiprocessing` is terminated without notice. A child that other code has forked usually ends
+    with `os._exit`, and does not close what it has not opened. And an `atexit` function may run after ours.
     """
-    if _exit_state.has_closed_stores:
+    if _exit_state.has_closed_stores or (is_inherited and not _exit_state.has_child_finalizer):
         return True
     # The function is missing while another thread is still importing the module.
     current_process = getattr(sys.modules.get("multiprocessing"), "current_process", None)
@@ -194,6 +197,11 @@ def _add_child_finalizer(util: ModuleType) -> None:
     util.Finalize(None, _close_all_in_child, exitpriority=CHILD_EXIT_PRIORITY)
 
 
+def _start_multiprocessing_child(util: ModuleType) -> None:
+    _exit_state.has_child_finalizer = True
+    _add_child_finalizer(util)
+
+
 _is_watching_multiprocessing = False
 
 
@@ -208,7 +216,7 @@ def _watch_multiprocessing() -> None:
     _is_watching_multiprocessing = True
     _add_child_finalizer(util)
     # A child that is just starting discards all finalizers, and then calls these functions.
-    util.register_after_fork(util, _add_child_finalizer)
+    util.register_after_fork(util, _start_multiprocessing_child)
 
 
 _watch_multiprocessing()

@@ -9,11 +9,11 @@ from kafkalite.api.writing import write_order
 
 def as_another_process() -> AbstractContextManager[object]:
     """Make the reads in a `with` block ignore the unstored sends. Writes still follow them."""
-    return mock.patch.multiple(write_order, before_read=_ignore, try_store_sends=_ignore, has_sends=_ignore)
+    return mock.patch.object(write_order, "sends_to", _no_sends)
 
 
-def _ignore(*_arguments: object) -> bool:
-    return False
+def _no_sends(backend: Any, *_arguments: object) -> write_order.EarlierSends:
+    return write_order.EarlierSends(backend, {})
 
 
 def stored_values(topic: Any) -> list[Any]:

@@ -138,7 +138,7 @@ class Acquisitions:
 
         self._backend = backend
         self._group_id = config.group_id
-        self._topic_names = [source.topic.name for source in config.sources]
+        self.topic_names = [source.topic.name for source in config.sources]
         self._request_after_sends: Deadline | None = None
         """The deadline of the last request for records that has stored the sends to these topics."""
         self._outage = Outage(f"acknowledging records of share group {config.group_id!r}")
@@ -190,16 +190,11 @@ class Acquisitions:
     def join(self) -> None:
         """Join the group."""
         self.member.join()
-        self.sends.open()
-        self.store_sends_to_topics()
-
-    def has_sends_to_topics(self) -> bool:
-        """Return whether this process has unstored sends to the member's topics. Does not block."""
-        return write_order.has_sends(self._backend, self._topic_names)
+        self.sends.open(backend=None if self._is_worker else self._backend)
 
     def store_sends_to_topics(self, timeout: float | None = None) -> None:
-        """Try briefly to store those sends. A failure is ignored, so that the member can drain a full store."""
-        write_order.try_store_sends(self._backend, self._topic_names, timeout)
+        """Try briefly to store the sends to the member's topics. It ignores a failure, so as to drain a full store."""
+        write_order.sends_to(self._backend, self.topic_names).try_store(timeout)
 
     def leave(self) -> None:
         """Write the acknowledgements, release the in-flight records, return the ready ones, and leave the group."""
@@ -571,7 +566,7 @@ class Acquisitions:
             return True
 
         # Sends that are stuck get one attempt in each request.
-        if deadline is not self._request_after_sends and self.has_sends_to_topics():
+        if deadline is not self._request_after_sends and write_order.has_sends(self._backend, self.topic_names):
             self._request_after_sends = deadline
             self.store_sends_to_topics(deadline.timeout())
             return True
@@ -587,6 +582,7 @@ class Acquisitions:
             return True
 
         self.sends.check()
+        self.sends.check_space()
         # If a signal handler has called `close()`, this unwinds the current request, so that the close can run.
         lifecycle.before_waiting()
         # Another thread may be about to take the error of its send.

@@ -78,7 +78,6 @@ class Fetcher:
         if until is None:
             return None
 
-        session.store_own_sends(timeout)
         # `patiently` allows a few seconds even if `timeout` is shorter.
         end_offsets = calls.patiently(timeout, session.checked_member().end_offsets)
         return MovingEnds(session.backend.topics, end_offsets)
@@ -218,6 +217,8 @@ class Fetcher:
         # `check` does nothing unless one of these is set. Testing them here saves a call for each request.
         if session.sends.failed or session.sends.needs_check:
             session.sends.check()
+            if session.settings["enable_auto_commit"] and member.uncommitted(member.positions):
+                session.sends.check_space()
 
         # `sync` runs the rebalance callbacks. If one of them polls, it changes the requester, and leaves records in
         # flight. Those are confirmed now that the enclosing loop asks for more.

@@ -11,7 +11,6 @@ from collections.abc import Hashable, Mapping
 from functools import partial
 from typing import Any, Final, Literal
 
-from kafkalite.api import enclosing
 from kafkalite.api.groups.in_flight import InFlight, InFlightBatch
 from kafkalite.api.groups.loops import Loops
 from kafkalite.api.groups.progress import END, MAX_REPEATS, Repeats
@@ -177,9 +176,6 @@ class Positions:
         """Commit, given the `commit_limits` at the time of the program's call."""
         session = self._session
         member = session.checked_member()
-        advice = "pass the group to store.transaction(group), which then commits its offsets"
-        enclosing.refuse_write(session.backend, "group.commit()", advice)
-        enclosing.refuse_progress_in_iterable(session.group_id)
         self.rewind(DEFAULT_TIMEOUT)
         session.sends.flush()
 
@@ -208,12 +204,9 @@ class Positions:
         """Move the position in a partition, and commit it if the group commits automatically."""
         session = self._session
         member = session.checked_member()
-        if session.settings["enable_auto_commit"]:
-            enclosing.refuse_write(session.backend, "the commit of group.seek()")
         self.rewind(DEFAULT_TIMEOUT)
 
         key = session.key_of(partition)
-        session.store_own_sends()
         first, end = member.bounds(key)
         if offset == "latest" and session.settings["isolation_level"] == "read_committed":
             # `end` is the high watermark. This member may read only up to the last stable offset.

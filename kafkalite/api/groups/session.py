@@ -95,13 +95,12 @@ class Session:
         self.has_left = False
         self.closer.reset()
         check_topics(self.backend, subscription, self.settings["dead_letter"], is_worker=is_worker)
-        self.store_own_sends()
 
         listener = _Listener(self)
         config = MemberConfig(self.group_id, subscription, self.settings, listener, self.sends, self._wait, is_worker)
         self.member = member = self.backend.member(config)
         try:
-            self.sends.open(self.wake)
+            self.sends.open(self.wake, None if is_worker else self.backend)
             # `sync` applies the group's assignment, and runs the rebalance callbacks.
             member.sync()
         except BaseException:
@@ -159,14 +158,15 @@ class Session:
 
     def has_own_sends(self) -> bool:
         """Return whether this process has unstored sends to the subscribed topics. This does not block."""
-        return bool(unstored_sends.by_topic) and write_order.has_sends(self.backend, self._topics_with_sends())
+        return bool(unstored_sends.by_topic) and write_order.has_sends(self.backend, self.topics_with_sends())
 
     def store_own_sends(self, timeout: float | None = None) -> None:
         """Try to store this process's sends to the subscribed topics, so that the member sees them."""
         if self.has_own_sends():
-            write_order.try_store_sends(self.backend, self._topics_with_sends(), timeout)
+            write_order.sends_to(self.backend, self.topics_with_sends()).try_store(timeout)
 
-    def _topics_with_sends(self) -> tuple[str, ...]:
+    def topics_with_sends(self) -> tuple[str, ...]:
+        """Return the subscribed topics that may have unstored sends."""
         # Patterns are matched against the topics that have sends, because listing all topics could block.
         return self.subscription.names(lambda: list(unstored_sends.by_topic))
 

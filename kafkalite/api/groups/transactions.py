@@ -31,6 +31,10 @@ class TransactionOffsets:
         self._is_batch_contested = False
         """Whether a second transaction has asked for the batch of the open one, which then has only a part of it."""
 
+    def is_open(self) -> bool:
+        """Return whether a transaction holds the member's offsets."""
+        return self._member is not None
+
     def refuse_call(self, call: str) -> None:
         """Raise `TransactionStateError` if a transaction is open."""
         if self._member is not None:

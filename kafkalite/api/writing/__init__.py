@@ -3,8 +3,12 @@
 Modules:
 
     builder         the open batches of one topic
-    delivery        a batch until its commit, and the future that `send` returns
+    pending_batch   a batch, from its first record to its outcome
+    buffer          opens and seals a producer's batches
     commit_queue    commits a producer's sealed batches in order
+    delivery        the future that `send` returns
+    pending_group   the batches of one `send_many`
+    failures        the failed records, until the program knows of them
     callbacks       runs the callbacks of deliveries
 
     appends         the commits of `append` and `append_many`

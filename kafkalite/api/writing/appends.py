@@ -4,18 +4,20 @@ An append has three phases: prepare a `Commit`, pass it to the writer, and read 
 second. The writer stores the outcome in the commit: its `error`, or in `offsets` the base offset of each append.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from kafkalite.api import enclosing, own_writes
+from kafkalite.api import enclosing, own_writes, rules
 from kafkalite.api.enclosing import may_be_enclosed
-from kafkalite.api.handle import TopicHandle
+from kafkalite.api.handle import DEFAULT_TIMEOUT, TopicHandle
 from kafkalite.api.options import ManyHeaders
 from kafkalite.api.writing import bulk
 from kafkalite.api.writing.delays import due_time
-from kafkalite.api.writing.delivery import NO_OFFSET, in_sent_order
+from kafkalite.api.writing.pending_batch import NO_OFFSET
+from kafkalite.api.writing.pending_group import in_sent_order
+from kafkalite.api.writing.unstored_sends import unstored_sends
 from kafkalite.backend.commit_limit import check_commit_size
 from kafkalite.backend.encoder import single_key
 from kafkalite.backend.operation import Append
@@ -28,6 +30,8 @@ from kafkalite.model import (
     Raw,
     RecordMetadata,
 )
+from kafkalite.runtime.log import plural
+from kafkalite.system.clock import Deadline
 
 _new_tuple = tuple.__new__
 """Creates a named tuple from all its fields, without the cost of its constructor. For hot paths."""
@@ -78,6 +82,13 @@ def _refresh(topic: TopicHandle) -> None:
     """
     if topic._backend.is_remote or local_engine(topic._backend, "append").can_read_now():
         topic._backend.topics.recent(topic._state)
+
+
+def store(topic: TopicHandle, commit: Commit) -> None:
+    """Pass a commit to the writer, after this process's earlier sends to the topic."""
+    if topic.name in unstored_sends.by_topic:
+        rules.before_commit(topic._backend, commit, Deadline(DEFAULT_TIMEOUT))
+    topic._handle.writer.commit_all((commit,), DEFAULT_TIMEOUT)
 
 
 def outcome_of_one(topic: TopicHandle, commit: Commit, partition: int) -> RecordMetadata:
@@ -179,3 +190,47 @@ def outcome_of_many(topic: TopicHandle, commit: Commit) -> OffsetRanges:
         start = ranges[partition].start if partition in ranges else offsets[0]
         ranges[partition] = range(start, offsets[-1] + 1)
     return ranges
+
+
+def store_table(topic: TopicHandle, rows: Iterable[Any], store_types: Callable[[], None], *, is_in_memory: bool) -> int:
+    """Commit the chunks of a table, and return the number of rows. `store_types` is called before the first commit."""
+    commits: Iterable[Commit] = (
+        prepare_many(
+            topic,
+            chunk.values,
+            key=None,
+            keys=chunk.keys,
+            partition=None,
+            timestamps_ms=chunk.timestamps_ms,
+            headers=None,
+            expected_end_offset=None,
+            expected_key_offset=None,
+            delay=None,
+            deliver_at=None,
+        )
+        for chunk in rows
+    )
+    if is_in_memory:
+        # Encode all of it first, so that nothing is stored if a row is invalid.
+        commits = list(commits)
+
+    sent_count = 0
+    stored_count = 0
+    try:
+        for commit in commits:
+            if not stored_count:
+                store_types()
+            # The rows count as sent before their commit, because an interrupted commit may still complete.
+            sent_count += sum(append.batch.count for append in commit.appends)
+            store(topic, commit)
+            outcome_of_many(topic, commit)  # raises the commit's error
+            stored_count = sent_count
+    except BaseException as error:
+        if sent_count:
+            progress = f"The first {plural(stored_count, 'row')} of the table are in {topic.name!r}"
+            uncertain_count = sent_count - stored_count
+            if uncertain_count:
+                progress += f", and the next {uncertain_count:,} may be too: count them before you continue"
+            error.add_note(f"{progress}.")
+        raise
+    return stored_count

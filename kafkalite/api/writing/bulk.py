@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView, 
 from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
+from kafkalite.api.writing.delays import FixedDueTime
 from kafkalite.backend.encoder import TopicEncoder, checked_column, header_tuple
 from kafkalite.config import MIB
-from kafkalite.errors import ConfigError
+from kafkalite.errors import ConfigError, SerializationError
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.records.native import HeaderTuple
 from kafkalite.formats.serde import BatchSerde, SerializedColumn, serialize_column
@@ -99,6 +100,39 @@ def read_rows(columns: Sequence[Column]) -> Iterator[Row]:
         timestamp_ms = None if timestamps_ms is None else _next_entry(timestamps_ms, "timestamps_ms", index)
         yield value, key, pairs, timestamp_ms
     _refuse_extra_entries([keys, headers, timestamps_ms])
+
+
+def send_rows[T](
+    send: Callable[..., T],
+    columns: Sequence[Column],
+    encoder: TopicEncoder[Any, Any],
+    partition: int | None,
+    due_ms: int | None,
+) -> Iterator[T]:
+    """Pass each record to a producer's `send` for the topic, without reading ahead, and yield what that returns."""
+    _, keys, _, _ = columns
+    delay = None if due_ms is None else FixedDueTime(due_ms)
+    # `send` would put a short lazy send without keys into a single partition, whereas a list is spread evenly.
+    rotates_partitions = partition is None and keys is None and encoder.state.partition_count > 1
+    first_partition = encoder.next_keyless_partition()
+
+    for index, row in enumerate(read_rows(columns)):
+        value, key, headers, timestamp_ms = row
+        if rotates_partitions:
+            partition = (first_partition + index) % encoder.state.partition_count
+        try:
+            sent = send(value, key=key, partition=partition, timestamp_ms=timestamp_ms, headers=headers, delay=delay)
+        except SerializationError:
+            raise_with_index(encoder.key_serde, encoder.value_serde, index, row)
+            raise
+        yield sent
+
+
+def raise_with_index(key_serde: BatchSerde[Any], value_serde: BatchSerde[Any], index: int, row: Row) -> None:
+    """Serialize an invalid record again as part of a column, which raises an error that has its index."""
+    value, key, _, _ = row
+    serialize_column(value_serde, [value], "values", index)
+    serialize_column(key_serde, [key], "keys", index)
 
 
 def read_chunks(columns: Sequence[Column], serde: BatchSerde[Any], max_records: int, max_bytes: int) -> Iterator[Chunk]:

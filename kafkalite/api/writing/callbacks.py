@@ -1,11 +1,10 @@
 """The callbacks of one producer's deliveries. They run in a dedicated thread, so a slow one delays no commit."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from typing import Final
 
-from kafkalite.api.writing.delivery import PendingBatch
 from kafkalite.errors import KafkaTimeoutError
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
@@ -44,12 +43,12 @@ class Callbacks:
         """Return whether a callback was submitted, and has not returned."""
         return bool(self._unfinished)
 
-    def wait(self, deadline: Deadline, completing: Iterable[PendingBatch]) -> None:
+    def wait(self, deadline: Deadline, *, has_unsubmitted: bool) -> None:
         """Wait until the callbacks submitted so far have returned.
 
         Args:
             deadline: When to stop waiting.
-            completing: Batches that have an outcome, but may not have submitted their callbacks yet.
+            has_unsubmitted: Whether a batch has its outcome, but may not have submitted its callbacks yet.
 
         Raises:
             KafkaTimeoutError: A callback has not returned.
@@ -59,7 +58,7 @@ class Callbacks:
         timed_out = self._thread is not None and not self._thread.finish(deadline.timeout())
         # With a short timeout, even an idle thread may not respond in time. That alone is no error.
         has_running_callback = timed_out and bool(self._unfinished)
-        if has_running_callback or any(batch.has_callbacks for batch in completing):
+        if has_running_callback or has_unsubmitted:
             raise KafkaTimeoutError(
                 "a delivery's callback is still running: allow more time, or check why the callback is slow"
             )

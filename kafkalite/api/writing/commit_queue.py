@@ -17,18 +17,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.api.writing.callbacks import Callbacks
-from kafkalite.api.writing.delivery import PendingBatch
-from kafkalite.api.writing.unstored_sends import RETRY_SECONDS
+from kafkalite.api.writing.failures import FailureLog
+from kafkalite.api.writing.pending_batch import PendingBatch
+from kafkalite.api.writing.unstored_sends import RETRY_SECONDS, STUCK_SECONDS, unstored_sends
 from kafkalite.backend import calls
-from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.protocols import Commit, Writer
-from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
     InterruptedCallError,
     KafkaliteError,
     KafkaTimeoutError,
     OutcomeUnknownError,
     StoreBusyError,
+    StoreFullError,
 )
 from kafkalite.runtime import mutex
 from kafkalite.runtime.log import Outage, plural
@@ -39,8 +39,6 @@ from kafkalite.system.locks import ProcessLock
 
 COMMIT_BYTES: Final = 16 * 1024 * 1024
 """The maximum size of the batches that are passed to the writer together."""
-MIN_PRUNE_THRESHOLD: Final = 16
-"""`CommitQueue.failed` is not pruned while it has fewer batches than this."""
 
 
 class CommitQueue:
@@ -49,17 +47,9 @@ class CommitQueue:
     `lock` guards the producer's open batches and the tail of the queue. The committing thread never takes it.
     """
 
-    def __init__(
-        self,
-        writer: Writer,
-        settings: Mapping[str, Any],
-        encoder_of: Callable[[TopicState], TopicEncoder[Any, Any]],
-        *,
-        is_remote: bool = False,
-    ) -> None:
+    def __init__(self, writer: Writer, settings: Mapping[str, Any], *, is_remote: bool = False) -> None:
         self._writer = writer
-        self._encoder_of = encoder_of
-        self._waits_for_acks = str(settings["acks"]) != "0"
+        self.waits_for_acks = str(settings["acks"]) != "0"
         self._max_block: float = settings["max_block_ms"] / 1000
 
         self.lock = mutex.RLock()
@@ -67,9 +57,7 @@ class CommitQueue:
         # Senders and the committing thread share no lock, so each side has a counter of its own.
         self._bytes_added = 0
         self._bytes_completed = 0
-        self.failed: list[PendingBatch] = []
-        """The failed batches that `Producer.flush` or `close` may still have to report."""
-        self._prune_threshold = MIN_PRUNE_THRESHOLD
+        self.failures = FailureLog()
 
         self._thread = BackgroundThread("kafkalite-sender") if is_remote else None
         self._is_scheduled = False
@@ -179,7 +167,7 @@ class CommitQueue:
                 f"more time, or {advice}"
             ) from error
 
-        self._callbacks.wait(deadline, queued_batches)
+        self._callbacks.wait(deadline, has_unsubmitted=any(batch.has_callbacks for batch in queued_batches))
 
     def _commit_queued(self) -> KafkaliteError | None:
         """Commit until the queue is empty, or return the first retriable error. The caller must hold `_committing`."""
@@ -239,8 +227,7 @@ class CommitQueue:
         # A producer's batch need not be atomic, which saves a transaction on Apache Kafka.
         operation.is_atomic = False
         try:
-            encoder = self._encoder_of(batch.topic)
-            operation.appends = [batch.to_append(encoder, self._writer.codec)]
+            operation.appends = [batch.to_append(self._writer.codec)]
         except KafkaliteError as error:
             operation.error = error
             operation.is_done = True
@@ -266,13 +253,14 @@ class CommitQueue:
             assert operation is not None
             error = operation.error or shared_error
             if error is None:
-                offsets = operation.offsets_of(0) if self._waits_for_acks else ()
+                offsets = operation.offsets_of(0) if self.waits_for_acks else ()
                 outcomes.append((batch, offsets, None))
                 batch.append = operation.appends[0]  # The writer may have replaced it, to add the broker's timestamp.
             elif (
                 error is shared_error and isinstance(error, KafkaliteError) and error.retriable and now < batch.expires
             ):
                 retriable_error = error
+                _record_refusal(batch, error, now)
             else:
                 outcomes.append((batch, (), error))
 
@@ -281,9 +269,11 @@ class CommitQueue:
             # Release the memory first: a caller who sees the outcome may send again immediately. This is one statement,
             # so that an interrupt cannot cause the bytes to be released twice.
             self._bytes_completed, batch.queued_size = self._bytes_completed + batch.queued_size, 0
-            if error is not None and batch not in self.failed:
-                self._keep_failed(batch)
-            batch.set_outcome(offsets, error)
+            if error is not None and batch.failure is None:
+                failure = batch.failed_records(error)
+                self.failures.add(failure)
+                batch.failure = failure
+            batch.set_outcome(offsets)
 
         # Remove the batches only now, because `flush` returns as soon as they have left the queue.
         for batch, _, _ in outcomes:
@@ -291,16 +281,11 @@ class CommitQueue:
 
         if retriable_error is not None:
             self._outage.fail(retriable_error)
+            if any(batch.is_stuck for batch in batches):
+                unstored_sends.alert_held_members()
         elif outcomes and shared_error is None:
             self._outage.end()
         return retriable_error
-
-    def _keep_failed(self, batch: PendingBatch) -> None:
-        """Keep a failed batch for `Producer.close`. Whenever the list has doubled, drop those that were reported."""
-        if len(self.failed) >= self._prune_threshold:
-            self.failed = [failed_batch for failed_batch in self.failed if not failed_batch.is_reported()]
-            self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.failed))
-        self.failed.append(batch)
 
     # Callbacks
 
@@ -317,3 +302,12 @@ class CommitQueue:
 def _processed_by_writer(batches: Sequence[PendingBatch]) -> list[PendingBatch]:
     """Return the batches whose operations were appended or refused."""
     return [batch for batch in batches if batch.operation and batch.operation.is_done]
+
+
+def _record_refusal(batch: PendingBatch, error: KafkaliteError, now: float) -> None:
+    """Track for how long a full store has refused a batch."""
+    if not isinstance(error, StoreFullError):
+        batch.refused_since = None
+    elif batch.refused_since is None:
+        batch.refused_since = now
+    batch.is_stuck = batch.refused_since is not None and now - batch.refused_since >= STUCK_SECONDS

@@ -2,13 +2,12 @@
 
 import math
 import re
-from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from kafkalite.api.batches import decode_records
 from kafkalite.api.positions import timestamp_of
-from kafkalite.api.writing.delivery import NO_OFFSET
+from kafkalite.api.writing.pending_batch import NO_OFFSET
 from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.operation import Cancellation
 from kafkalite.backend.protocols import Fetched, Source, Writer
@@ -95,27 +94,27 @@ def cancellation(topic: TopicState, schedule_id: object, writer: Writer, *, miss
     return Cancellation(topic, bytes.fromhex(schedule_id), bool(missing_ok))
 
 
-def scheduled_records(encoder: TopicEncoder[Any, Any], rows: Sequence[Row]) -> Iterator[ScheduledRecord[Any, Any]]:
-    """Deserialize rows of scheduled records. Raises `DeserializationError`."""
+def scheduled_record(encoder: TopicEncoder[Any, Any], row: Row) -> ScheduledRecord[Any, Any]:
+    """Deserialize the row of a scheduled record. Raises `DeserializationError`."""
     # A row is the stored form of a scheduled record: a key that has its due time, and a value that has the record.
     source = Source(encoder.state, encoder.key_serde, encoder.value_serde)
-    for row_key, row_value in rows:
-        raw = Scheduled.decode(row_value)
-        # Unless the row names a partition, the record's key selects one of the topic's current partitions.
-        partition = raw.partition_in(encoder.key_partitions())
+    row_key, row_value = row
+    raw = Scheduled.decode(row_value)
+    # Unless the row names a partition, the record's key selects one of the topic's current partitions.
+    partition = raw.partition_in(encoder.key_partitions())
 
-        # Deserialize the record as a batch of one. It has neither an offset nor a leader epoch yet.
-        columns = Columns((NO_OFFSET,), (raw.timestamp_ms,), (raw.key,), (raw.value,), (raw.headers,))
-        fetched = Fetched(source, partition, columns, leader_epoch=-1, is_log_append_time=False)
-        record = next(decode_records(fetched))
+    # Deserialize the record as a batch of one. It has neither an offset nor a leader epoch yet.
+    columns = Columns((NO_OFFSET,), (raw.timestamp_ms,), (raw.key,), (raw.value,), (raw.headers,))
+    fetched = Fetched(source, partition, columns, leader_epoch=-1, is_log_append_time=False)
+    record = next(decode_records(fetched))
 
-        yield ScheduledRecord(
-            topic=record.topic,
-            partition=partition,
-            deliver_at_ms=due_of(row_key),
-            timestamp_ms=record.timestamp_ms,
-            key=record.key,
-            value=record.value,
-            headers=record.headers,
-            schedule_id=id_of(row_value).hex(),
-        )
+    return ScheduledRecord(
+        topic=record.topic,
+        partition=partition,
+        deliver_at_ms=due_of(row_key),
+        timestamp_ms=record.timestamp_ms,
+        key=record.key,
+        value=record.value,
+        headers=record.headers,
+        schedule_id=id_of(row_value).hex(),
+    )

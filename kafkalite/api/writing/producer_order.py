@@ -46,7 +46,8 @@ def sends_to_follow(backend: Backend, topic_name: str, token: object, thread: Th
             return False
         return send.producer_token is last_token or (thread is not None and send.sender is thread)
 
-    earlier_sends = EarlierSends(backend, {topic_name: None}, is_callers)
+    earlier_sends = EarlierSends(backend, {topic_name: None})
+    earlier_sends.keep(is_callers)
     return earlier_sends if earlier_sends.are_pending() else None
 
 

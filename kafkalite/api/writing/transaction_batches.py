@@ -4,10 +4,11 @@
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
-from kafkalite.api.writing.builder import BatchBuilder, BuilderOwner
-from kafkalite.api.writing.delivery import ROW, PendingBatch
+from kafkalite.api.writing.builder import BatchBuilder
+from kafkalite.api.writing.failures import FailedRecords
+from kafkalite.api.writing.pending_batch import ROW, PendingBatch
 from kafkalite.api.writing.topic_view import TopicView
 from kafkalite.backend.encoder import RawColumns, TopicEncoder
 from kafkalite.backend.operation import Append
@@ -27,13 +28,18 @@ HEADER_OVERHEAD: Final = 16
 
 
 class TransactionBatches:
-    """The records of a transaction, in batches by topic and partition, in order. It is its builders' `Budget`."""
+    """The records of a transaction, in batches by topic and partition, in order. It is its builders' `Buffer`."""
 
-    def __init__(self, writer: Writer, batch_size: int, *, is_remote: bool) -> None:
-        self._writer = writer
-        self._is_remote = is_remote
-        self.all: list[tuple[PendingBatch, TopicEncoder[Any, Any], int | None]] = []
-        """Each batch, with its topic's encoder, and the offset that its first record is expected to get, if any."""
+    record_overhead = RECORD_OVERHEAD
+    header_overhead = HEADER_OVERHEAD
+
+    def __init__(self, backend: Backend, writer: Writer, batch_size: int, max_block: float) -> None:
+        self.backend = backend
+        self.writer = writer
+        self.max_block = max_block
+        self._has_ended = False
+        self.all: list[tuple[PendingBatch, int | None]] = []
+        """Each batch, with the offset that its first record is expected to get, if any."""
         self.bytes = 0
         """An upper bound of the commit's size."""
         self.safe_bytes = MIB - MAX_OVERHEAD
@@ -48,7 +54,7 @@ class TransactionBatches:
 
     def look_up_limit(self) -> None:
         """Ask the writer for `max_commit_bytes`. On a connection, this may block."""
-        self.safe_bytes = self._writer.max_commit_bytes() - MAX_OVERHEAD
+        self.safe_bytes = self.writer.max_commit_bytes() - MAX_OVERHEAD
 
     @lifecycle.call
     def check_room_for_batches(self, record_bytes: int, batch_count: int) -> None:
@@ -57,29 +63,43 @@ class TransactionBatches:
 
     def check_room(self, added_bytes: int) -> None:
         """Raise `RecordTooLargeError` unless there is room for this many more bytes, in a new batch."""
-        if self.bytes + added_bytes > self.safe_bytes and not self._is_remote:
+        if self.bytes + added_bytes > self.safe_bytes and not self.backend.is_remote:
             self.look_up_limit()
         if self.bytes + added_bytes > self.safe_bytes:
             raise RecordTooLargeError(
                 f"the transaction has {self.bytes} bytes, and {added_bytes + MAX_OVERHEAD} more would exceed "
-                f"{self._writer.describe_commit_limit()}"
+                f"{self.writer.describe_commit_limit()}"
             )
 
-    def builder(self, encoder: TopicEncoder[Any, Any], owner: BuilderOwner) -> BatchBuilder:
+    def builder(self, encoder: TopicEncoder[Any, Any]) -> BatchBuilder:
         """Return the only builder of the encoder's topic. Call this before choosing a record's partition."""
         topic = encoder.state
         if topic not in self._builders:
             # The upper limit saves `send` from also counting the records.
             full_bytes = min(topic.limit_batch_bytes(self.batch_size), MAX_BATCH_RECORDS * RECORD_OVERHEAD)
             self._first_log_ids.setdefault(topic, topic.log_ids)
-            self._builders[topic] = BatchBuilder(encoder, full_bytes, owner)
+            self._builders[topic] = BatchBuilder(encoder, full_bytes, self)
         return self._builders[topic]
 
+    @lifecycle.call
     def open_batch(self, builder: BatchBuilder, batches: dict[int, PendingBatch], partition: int) -> None:
         """Put a new batch for a partition into one of the builder's dicts."""
+        if self._has_ended:  # Another thread or a signal handler has ended the transaction during a send.
+            raise TransactionStateError("this transaction has ended: begin another with `with`")
         batch = self._new_batch(builder.encoder, partition, self.next_expected_offset)
         batch.is_scheduled = batches is builder.scheduled
         batches[partition] = batch
+
+    def seal(self, batch: PendingBatch) -> None:
+        """Make the next record of a batch's partition begin a new one."""
+        if builder := self._builders.get(batch.topic):
+            builder.close_batch(batch)
+
+    finish_batch = seal
+
+    def was_counted(self, batch: PendingBatch, token: object) -> bool:
+        """Return whether a record was added before a signal handler ended the transaction."""
+        return batch.was_counted(token)
 
     def add_columns(
         self,
@@ -111,16 +131,15 @@ class TransactionBatches:
         return batches
 
     def _new_batch(self, encoder: TopicEncoder[Any, Any], partition: int, expected_offset: int | None) -> PendingBatch:
-        # Only the commit delivers a transaction's batches, so they need no expiry time.
-        batch = PendingBatch(self, self._deliver, encoder.state, partition, 0.0)
-        self.all.append((batch, encoder, expected_offset))
+        batch = PendingBatch(self, encoder, partition)
+        self.all.append((batch, expected_offset))
         self.bytes += MAX_OVERHEAD
         return batch
 
     def record_count(self, log_id: int, encoder: TopicEncoder[Any, Any]) -> int:
         """Return how many records the batches so far will append to a partition."""
         total = 0
-        for batch, _, _ in self.all:
+        for batch, _ in self.all:
             if batch.topic is encoder.state and batch.log_id == log_id and not batch.is_scheduled:
                 if batch.count:
                     total += batch.count
@@ -132,38 +151,39 @@ class TransactionBatches:
     def appends_to(self, topic: TopicState) -> bool:
         """Return whether the commit will append a record to a topic."""
         return any(
-            batch.topic is topic and not batch.is_scheduled and (batch.count or batch.rows) for batch, _, _ in self.all
+            batch.topic is topic and not batch.is_scheduled and (batch.count or batch.rows) for batch, _ in self.all
         )
 
-    def view(self, backend: Backend, topic: TopicState) -> TopicView:
+    def view(self, topic: TopicState) -> TopicView:
         """Return a new view of a topic, with the records that were sent to it so far."""
-        batches = [batch for batch, _, _ in self.all if batch.topic is topic]
-        return TopicView(backend, topic, self._first_log_ids.get(topic, topic.log_ids), batches)
+        batches = [batch for batch, _ in self.all if batch.topic is topic]
+        return TopicView(self.backend, topic, self._first_log_ids.get(topic, topic.log_ids), batches)
 
     def appends(self, codec: int) -> list[Append]:
         """Seal all batches and return their appends. A repeated call includes what was sent since."""
         self.close_all()
 
-        for batch, encoder, expected_offset in self.all:
+        for batch, expected_offset in self.all:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
                 if batch.count:
                     # This encodes the records, and keeps the result in `batch.append`.
-                    batch.to_append(encoder, codec, expected_offset)
-        return [batch.append for batch, _, _ in self.all if batch.append is not None]
+                    batch.to_append(codec, expected_offset)
+        return [batch.append for batch, _ in self.all if batch.append is not None]
 
     def close_all(self) -> None:
-        """Make every later record open a new batch, which fails unless the transaction is open."""
+        """Make every later record open a new batch, which fails once the transaction has ended."""
         for builder in self._builders.values():
             builder.open.clear()
             builder.scheduled.clear()
 
     def drop_builders(self) -> None:
-        """Take no more records. The builders refer to the transaction, so keeping them would leave a cycle."""
+        """Take no more records. The builders refer to this object, so keeping them would leave a cycle."""
+        self._has_ended = True
         self.close_all()
         self._builders.clear()
 
-    def _deliver(self, _batch: PendingBatch, _deadline: Deadline) -> None:
+    def deliver(self, batch: PendingBatch, deadline: Deadline, *, retries: bool) -> NoReturn:  # noqa: ARG002
         """Refuse to wait for a record's outcome while the transaction is open."""
         self.refuse_forked()
         raise TransactionStateError(
@@ -186,12 +206,15 @@ class TransactionBatches:
         batches, self.all = self.all, []
         self.drop_builders()
 
+        # Only the deliveries report the error, so the failure needs no records.
+        failure = None if error is None else FailedRecords(error, (), 0, "", {})
         append_index = 0
-        for batch, _, _ in batches:
+        for batch, _ in batches:
             if not batch.is_sealed:
                 batch.seal(batch.columns)
             if commit is None or not batch.count:
-                batch.set_outcome((), error)
+                batch.failure = failure
+                batch.set_outcome()
             else:
                 # Each batch that has records has one append. The commit's version of it has the broker's timestamp.
                 batch.append = commit.appends[append_index]

@@ -13,6 +13,9 @@ tracks them.
 
 A failed send holds the member back until the program has taken the error and then continues (`check`). If the program
 does not take it, the member raises `DeliveryError` from then on, and its successor gets the input again.
+
+In a full store, the member's progress may be what would make room for the sends that hold it back. It cannot tell
+whether they are its output, so it raises an error that names `holds_progress` (`check_space`).
 """
 
 import math
@@ -22,11 +25,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from threading import Thread
-from typing import Any, Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
+from kafkalite.api.writing.failures import FailedRecords
 from kafkalite.backend import calls
-from kafkalite.errors import DeliveryError, KafkaliteError, KafkaTimeoutError
-from kafkalite.model import Record
+from kafkalite.backend.protocols import Backend
+from kafkalite.errors import DeliveryError, KafkaliteError, KafkaTimeoutError, StoreFullError
 from kafkalite.runtime import mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.runtime.noop import never
@@ -38,19 +42,22 @@ FLUSH_SECONDS: Final = 30.0
 """How long a commit without a timeout of its own waits for earlier sends."""
 AUTOMATIC_FLUSH_SECONDS: Final = 5.0
 """How long an automatic commit or a rebalance waits for earlier sends. Then it continues without committing."""
+STUCK_SECONDS: Final = 25.0
+"""After a full store has refused a send for this long, the groups of that store stop waiting for it."""
 ERROR_GRACE_SECONDS: Final = 10.0
 """How long another thread or task has to take the error of its failed send, before a group raises it."""
 POLL_SECONDS: Final = 0.005
 RETRY_SECONDS: Final = 0.1
 """The pause after a commit has raised a retriable error."""
+_UNRELATED_SENDS: Final = "If that producer's sends are no group's output, create it with holds_progress=False"
 
 
 class Send(Protocol):
-    """Records on their way to a store: usually a producer's batch."""
+    """Records on their way to a store: a producer's batch, or an asyncio call that has yet to join one."""
 
     topic_name: str
     holds_back_groups: bool
-    """False with `acks=0`. Direct writes wait for the records in any case (`api.writing.write_order`)."""
+    """False with `acks=0` or `holds_progress=False`. Reads and writes follow the records in any case."""
     producer_token: object
     """Identifies the producer (`api.writing.producer_order`)."""
     sender: Thread | None
@@ -60,44 +67,41 @@ class Send(Protocol):
     """
 
     @property
-    def cluster_id(self) -> str:
-        """The id of the store."""
+    def backend(self) -> Backend: ...
+
+    @property
+    def partition(self) -> int | None:
+        """None if it is not known yet."""
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether a full store has refused the records for `STUCK_SECONDS`."""
+
+    @property
+    def error(self) -> BaseException | None:
+        """Why the commit of the records has failed, if it has."""
 
     def may_have_any(self, keys: set[bytes]) -> bool:
         """Return whether a record may have one of these as its key or its schedule id."""
 
-    @property
-    def destination(self) -> str:
-        """The topic and the store, for messages."""
-
-    def is_abandoned(self) -> bool:
-        """Return whether nothing works on these records anymore, because their store or event loop has stopped."""
-
     def stop_lingering(self) -> None:
         """Make the records ready for a commit, without waiting for it."""
 
-    def wait(self, deadline: Deadline) -> KafkaliteError | None:
+    def try_store(self, deadline: Deadline) -> KafkaliteError | None:
         """Make one attempt at the commit, or wait for one. Return the retriable error that has stopped it, if any.
 
         This may return before the records have an outcome.
         """
 
-    @property
-    def error(self) -> BaseException | None:
-        """Why the records have failed, if they have."""
+
+def destination_of(topic_name: str, backend: Backend) -> str:
+    """Name a topic and its store, for messages."""
+    return f"topic {topic_name!r} of {backend.location}"
 
 
-class FailedSend(Send, Protocol):
-    """A batch whose commit has failed."""
-
-    def is_error_taken(self) -> bool:
-        """Return whether the program has received the error of every record."""
-
-    def is_error_ignored(self) -> bool:
-        """Return whether the calling thread is known to have sent a record whose error it has not taken."""
-
-    def untaken_failures(self) -> list[tuple[Record[Any, Any], BaseException]]:
-        """Return the records whose errors the program has not taken."""
+def goes_to(send: Send, backend: Backend) -> bool:
+    """Return whether an open connection sends these records to a store, be it through the file or through a server."""
+    return send.backend.is_open and send.backend.admin.cluster_id() == backend.admin.cluster_id()
 
 
 class UnstoredSends:
@@ -124,35 +128,45 @@ class UnstoredSends:
         with self.lock:
             self.by_topic.setdefault(send.topic_name, {})[send] = None
             if send.holds_back_groups:
-                self.hold_back_groups(send)
+                # The number is taken first, so that Ctrl-C cannot give it to two sends.
+                self.last_number += 1
+                self.numbers[send] = self.last_number
+                for barrier in self._open_barriers():
+                    barrier.add(self.last_number)
 
-    def hold_back_groups(self, send: Send) -> None:
-        """Have the groups wait for a send. Reads and writes wait only for those from `add`."""
+    def finish(self, send: Send, failures: Sequence[FailedRecords] = ()) -> None:
+        """Forget a send that has its outcome. Repeating this is harmless.
+
+        Its failures are left to the barriers that exist now. They do not concern members that join later.
+        """
+        with self.lock:
+            number = self.numbers.get(send)
+            if number is not None:
+                for barrier in self._open_barriers():
+                    barrier.finish(number, failures)
+            self._unregister(send)
+        if failures:
+            self._announce_failure()
+
+    def add_refusal(self, failure: FailedRecords) -> None:
+        """Hold back the groups for an asyncio call that has failed at once, because nothing may ever await it."""
         with self.lock:
             self.last_number += 1
-            self.numbers[send] = self.last_number
             for barrier in self._open_barriers():
-                barrier.add(send, self.last_number)
+                barrier.add(self.last_number)
+                barrier.finish(self.last_number, [failure])
+        self._announce_failure()
 
-    def remove(self, sends: Sequence[Send]) -> None:
-        """Forget sends that are stored or empty. Repeating this is harmless."""
-        with self.lock:
-            for barrier in self._open_barriers():
-                barrier.remove(sends)
-            for send in sends:
-                self._unregister(send)
-
-    def fail(self, send: FailedSend) -> None:
-        """Leave a failed send to the barriers that exist now. It does not concern members that join later."""
-        with self.lock:
-            for barrier in self._open_barriers():
-                barrier.mark_failed(send)
-            self._unregister(send)
-
+    def _announce_failure(self) -> None:
         if self.barriers:
             self.alert_members()
             # A member that waits for records must also wake up when the time to take the error is over.
             background.after(ERROR_GRACE_SECONDS, self.alert_members)
+
+    def take_errors(self, failure: FailedRecords, indexes: Iterable[int]) -> None:
+        """Record that the program has the errors of these records, so that its groups may continue."""
+        if failure.take(indexes):
+            self.alert_members()
 
     def _unregister(self, send: Send) -> None:
         self.numbers.pop(send, None)
@@ -162,19 +176,21 @@ class UnstoredSends:
             if not topic_sends:
                 del self.by_topic[send.topic_name]
 
-    def wait_for_outcomes(self, sends: Sequence[Send], deadline: Deadline) -> Send | None:
-        """Wait until each send is stored or has failed. At the deadline, return one that has no outcome."""
+    def wait_for_outcomes(
+        self, sends: Sequence[Send], deadline: Deadline, gives_up: Callable[[Send], bool] = lambda _: False
+    ) -> Send | None:
+        """Wait until each send is stored or has failed. At the deadline, or for `gives_up`, return a pending one."""
         # All sends stop lingering before the first wait, so that they can share a commit.
         for send in sends:
             send.stop_lingering()
 
         for send in sends:
             while self.is_pending(send):
-                # `within` applies the deadline to any request that `wait` makes to a server, too.
-                error = calls.within(deadline, send.wait, deadline)
+                # `within` applies the deadline to any request that the attempt makes to a server, too.
+                error = calls.within(deadline, send.try_store, deadline)
                 if error is not None and self.is_pending(send):
                     clock.sleep(min(RETRY_SECONDS, deadline.left()))
-                if deadline.passed() and self.is_pending(send):
+                if (deadline.passed() or gives_up(send)) and self.is_pending(send):
                     return send
         return None
 
@@ -188,12 +204,25 @@ class UnstoredSends:
             if barrier.failed:
                 barrier.alert()
 
+    def alert_held_members(self) -> None:
+        """Like `alert_members`, for all members that a send holds back, because one is stuck."""
+        for barrier in self._open_barriers():
+            if barrier.holds_back(self.last_number):
+                barrier.alert()
+
     def _open_barriers(self) -> "Iterator[SendBarrier]":
         """Iterate over the barriers that were not garbage collected."""
         return filter(None, map(operator.call, self.barriers))
 
 
 unstored_sends: Final = UnstoredSends()
+
+
+class _Failed(NamedTuple):
+    """A failed send that holds a member back."""
+
+    failures: Sequence[FailedRecords]
+    grace_period: Deadline
 
 
 class SendBarrier:
@@ -204,16 +233,17 @@ class SendBarrier:
 
     def __init__(self, owner: str) -> None:
         """Messages call the member `owner`, as in "group 'billing'"."""
-        self.failed: dict[FailedSend, Deadline] = {}
-        """The failed sends that hold the member back, each with the end of its grace period."""
+        self.failed: dict[int, _Failed] = {}
+        """The failed sends that hold the member back, by their numbers."""
         self.needs_check = False
         """Whether a failed send has appeared or changed since the last `check`."""
         self.is_call_canceled: Callable[[], bool] = never
         """With asyncio: returns whether the task that made the running call has been canceled."""
 
         self._owner = owner
-        self._sends: OrderedDict[Send, tuple[int, bytes]] = OrderedDict()
-        """The unstored and failed sends, oldest first: each one's number, and the positions when it was opened."""
+        self._backend: Backend | None = None
+        self._sends: OrderedDict[int, bytes] = OrderedDict()
+        """By the number of each unstored or failed send, oldest first, the positions when it was opened."""
         self._file: MemberFile | None = None
         self._wake: weakref.WeakMethod[Callable[[], None]] | None = None
         self._error: DeliveryError | None = None
@@ -221,8 +251,12 @@ class SendBarrier:
         self._is_exit_clean: bool | None = None
         """None until `begin_exit`."""
 
-    def open(self, wake: Callable[[], None] | None = None) -> None:
-        """Start tracking sends. Any thread may call the bound method `wake`, to make the member call `check`."""
+    def open(self, wake: Callable[[], None] | None = None, backend: Backend | None = None) -> None:
+        """Start tracking sends. Any thread may call the bound method `wake`, to make the member call `check`.
+
+        `backend` is the store that the member may be draining. A pool's worker has none: all its sends are output.
+        """
+        self._backend = backend
         if wake is not None:
             self._wake = weakref.WeakMethod(wake)
         self._is_exit_clean = None
@@ -233,8 +267,8 @@ class SendBarrier:
         with unstored_sends.lock:
             unstored_sends.barriers = [*unstored_sends.barriers, weakref.ref(self)]
             for send, number in list(unstored_sends.numbers.items()):
-                if not send.is_abandoned():
-                    self.add(send, number)
+                if send.backend.is_open:  # Otherwise nobody will commit it.
+                    self.add(number)
 
     def begin_exit(self, *, is_clean: bool) -> None:
         """Record that the member is leaving. Only the first call counts, because the end of a block calls `close()`.
@@ -262,25 +296,25 @@ class SendBarrier:
 
     # Called by `UnstoredSends`. All but `alert` require its lock.
 
-    def add(self, send: Send, number: int) -> None:
+    def add(self, number: int) -> None:
         """Track a send. Until it is stored, commits from the member's file stop at the current positions."""
+        if self._error is not None:
+            return  # An ignored failure holds the member back for good.
+
         # As a limit, `NO_POSITIONS` lets nothing be committed.
         positions = NO_POSITIONS if self._file is None else self._file.copy_positions()
-        self._sends[send] = number, positions
+        self._sends[number] = positions
         # The file's flag decides, rather than the number of sends, because Ctrl-C may have interrupted an earlier call.
         if self._file is not None and not self._file.is_limited():
             self._write_limit()
 
-    def remove(self, sends: Iterable[Send]) -> None:
-        """Stop tracking these sends, and advance the limit in the member's file accordingly."""
-        for send in sends:
-            self._sends.pop(send, None)
-        self._write_limit()
-
-    def mark_failed(self, send: FailedSend) -> None:
-        """Start the grace period in which the program may take a send's error, if this barrier tracks the send."""
-        if send in self._sends:
-            self.failed.setdefault(send, Deadline(ERROR_GRACE_SECONDS))
+    def finish(self, number: int, failures: Sequence[FailedRecords]) -> None:
+        """Let the member pass a stored send, or start the grace period in which the program may take its errors."""
+        if not failures:
+            self._sends.pop(number, None)
+            self._write_limit()
+        elif number in self._sends:
+            self.failed.setdefault(number, _Failed(failures, Deadline(ERROR_GRACE_SECONDS)))
 
     def alert(self) -> None:
         """Make the member call `check`, and wake it if it is waiting."""
@@ -304,8 +338,7 @@ class SendBarrier:
         """
         with unstored_sends.lock:
             self._file = file
-            for send, (number, _) in list(self._sends.items()):
-                self._sends[send] = number, NO_POSITIONS
+            self._sends = OrderedDict.fromkeys(self._sends, NO_POSITIONS)
             self._write_limit()
 
     def _write_limit(self) -> None:
@@ -313,8 +346,7 @@ class SendBarrier:
         if self._file is None:
             return
         if self._sends:
-            _, positions = next(iter(self._sends.values()))
-            self._file.set_limit(positions)
+            self._file.set_limit(next(iter(self._sends.values())))
         else:
             self._file.remove_limit()
 
@@ -331,14 +363,31 @@ class SendBarrier:
 
         # The taken errors are collected before asking whether the program continues. An error that cancels the member's
         # task counts as taken only after the cancellation, so in this order that cancellation cannot be missed.
-        handled_sends = [send for send in list(self.failed) if send.is_error_taken()]
+        handled_sends = [
+            number
+            for number, failed in self.failed.copy().items()
+            if all(failure.is_taken() for failure in failed.failures)
+        ]
         if self._error is None and self._is_program_continuing():
             self._forget(handled_sends)
 
         if self._error is None:
             self._error = self._error_for_ignored_failures()
         if self._error is not None:
-            raise DeliveryError(str(self._error), self._error.failures)
+            raise DeliveryError(str(self._error), self._error.failures, self._error.dropped_count)
+
+    def check_space(self) -> None:
+        """Raise `StoreFullError` if the member's own store keeps refusing a send. Call this while progress waits."""
+        for send in self._pending_sends(math.inf):
+            if self._is_stuck(send):
+                raise StoreFullError(
+                    f"{self._owner} cannot store its progress, because an earlier send to "
+                    f"{destination_of(send.topic_name, send.backend)} has waited {STUCK_SECONDS:g} s for space. "
+                    f"{_UNRELATED_SENDS}, so that the group can drain the store. Otherwise, free some space"
+                )
+
+    def _is_stuck(self, send: Send) -> bool:
+        return send.is_stuck and self._backend is not None and goes_to(send, self._backend)
 
     def _is_program_continuing(self) -> bool:
         """Return False if the running call may be part of a shutdown that a failed send has caused."""
@@ -355,43 +404,43 @@ class SendBarrier:
 
         # Sends without an outcome may still fail, so wait for them first.
         self.try_flush()
-        later_sends = []
-        for send in list(self.failed):
-            send_number, _ = self._sends[send]
-            if send_number > number:
-                later_sends.append(send)
-        self._forget(later_sends)
+        self._forget([failed_number for failed_number in list(self.failed) if failed_number > number])
 
-    def _forget(self, sends: Sequence[Send]) -> None:
+    def _forget(self, numbers: Sequence[int]) -> None:
         """Let the member's progress pass these sends, even if they have failed."""
         with unstored_sends.lock:
-            self.remove(sends)
-            self.failed = {send: grace_period for send, grace_period in self.failed.items() if send in self._sends}
+            for number in numbers:
+                self.failed.pop(number, None)
+                self._sends.pop(number, None)
+            self._write_limit()
 
     def _error_for_ignored_failures(self) -> DeliveryError | None:
         """Return an error for the failed sends that the program has ignored, or None if there are none."""
-        ignored_sends = []
+        ignored: dict[FailedRecords, None] = {}
         # The loop is over a copy, because other threads add failures.
-        for send, grace_period in self.failed.copy().items():
-            if send.is_error_taken():
-                continue
-            if send.is_error_ignored() or grace_period.passed():
-                ignored_sends.append(send)
-
-        failures = []
-        for send in ignored_sends:
-            failures.extend(send.untaken_failures())
-        if not failures:
+        for send_failures, grace_period in self.failed.copy().values():
+            for failure in send_failures:
+                if not failure.is_taken() and (failure.is_ignored() or grace_period.passed()):
+                    ignored[failure] = None
+        if not ignored:
             return None
 
-        _, cause = failures[0]
-        destination = ignored_sends[0].destination
+        failures = []
+        dropped_count = 0
+        for failure in ignored:
+            records, count = failure.untaken()
+            failures += records
+            dropped_count += count - len(records)
+
+        first = next(iter(ignored))
+        advice = f". {_UNRELATED_SENDS}" if isinstance(first.error, StoreFullError) else ""
         return DeliveryError(
-            f"{self._owner} cannot continue, because a send to {destination} has failed ({cause}). No "
+            f"{self._owner} cannot continue, because a send to {first.destination} has failed ({first.error}). No "
             "progress was stored after that send: fix the cause and restart the consumer, which then gets those "
             "records again. To continue despite a failed send, first take its error with result() or exception() of "
-            "its delivery, outside a callback",
+            f"its delivery, outside a callback{advice}",
             tuple(failures),
+            dropped_count,
         )
 
     # Flushing
@@ -399,12 +448,12 @@ class SendBarrier:
     def flush(self) -> None:
         """Store the sends so far, for a commit that the program has asked for. The current call's timeout applies.
 
-        Raises `DeliveryError` or `KafkaTimeoutError` if the commit must not be made.
+        Raises `DeliveryError`, `StoreFullError` or `KafkaTimeoutError` if the commit must not be made.
         """
-        if failed_sends := self._wait_until_resolved():
+        if failure := self._wait_until_resolved():
             raise DeliveryError(
                 f"the progress of {self._owner} was not stored, because it is stopping after a failed send to "
-                f"{failed_sends[0].destination}: restart the consumer, which then gets those records again"
+                f"{failure.destination}: restart the consumer, which then gets those records again"
             )
 
     def flush_before_leaving(self) -> None:
@@ -412,27 +461,29 @@ class SendBarrier:
         if self._error is None:
             self._wait_until_resolved()
 
-    def _wait_until_resolved(self) -> Sequence[Send]:
-        """Wait until the sends so far are stored or forgotten. If the program is stopping, return the failed ones."""
+    def _wait_until_resolved(self) -> FailedRecords | None:
+        """Wait until the sends so far are stored or forgotten. If the program is stopping, return a failure."""
         if not self._sends:
-            return []
+            return None
 
-        sends = self._sends_up_to(math.inf)
+        last_number = unstored_sends.last_number
         # `allowance` is the time that the enclosing public call has left. It is infinite if that has no timeout.
         allowance = calls.allowance()
         timeout = FLUSH_SECONDS if allowance == math.inf else allowance
         deadline = Deadline(timeout)
         self.check()
-        self._wait_for_outcomes(sends, deadline)
+        if late_send := unstored_sends.wait_for_outcomes(self._pending_sends(last_number), deadline, self._is_stuck):
+            self.check_space()
+            raise self._timeout_error(destination_of(late_send.topic_name, late_send.backend))
 
         # Another thread may still take the error of a failed send. Wait until `check` forgets the send, or raises.
         while True:
             self.check()
-            failed_sends = [send for send in sends if send in self.failed]
-            if not failed_sends or not self._is_program_continuing():
-                return failed_sends
+            failure = self._first_failure(last_number)
+            if failure is None or not self._is_program_continuing():
+                return failure
             if deadline.passed():
-                raise self._timeout_error(failed_sends[0])
+                raise self._timeout_error(failure.destination)
             clock.sleep(POLL_SECONDS)
 
     def try_flush(self, timeout: float = AUTOMATIC_FLUSH_SECONDS, last_number: float = math.inf) -> bool:
@@ -440,46 +491,49 @@ class SendBarrier:
         if not self._sends:
             return True
 
-        sends = self._sends_up_to(last_number)
+        last_number = min(last_number, unstored_sends.last_number)
         deadline = Deadline(min(timeout, calls.allowance()))
-        try:
-            self._wait_for_outcomes(sends, deadline)
-        except KafkaTimeoutError as error:
-            # A very short timeout can expire on a healthy store, which is not worth a warning.
-            if timeout >= calls.GRACE_SECONDS:
-                rarely.warning("an automatic commit is postponed: %s", error)
-            return False
-        return not any(send in self.failed for send in sends)
+        late_send = unstored_sends.wait_for_outcomes(self._pending_sends(last_number), deadline, self._is_stuck)
+        if late_send is None:
+            return self._first_failure(last_number) is None
+
+        # A very short timeout can expire on a healthy store, which is not worth a warning.
+        if timeout >= calls.GRACE_SECONDS:
+            error = self._timeout_error(destination_of(late_send.topic_name, late_send.backend))
+            rarely.warning("an automatic commit is postponed: %s", error)
+        return False
 
     def holds_back(self, last_number: int) -> bool:
         """Return whether any send up to this number is unstored or has failed."""
         if not self._sends:
             return False
-        return bool(self._sends_up_to(last_number))
-
-    def _sends_up_to(self, last_number: float) -> list[Send]:
         with unstored_sends.lock:
-            return [send for send, (number, _) in self._sends.items() if number <= last_number]
+            return next(iter(self._sends), math.inf) <= last_number
 
-    def _wait_for_outcomes(self, sends: Sequence[Send], deadline: Deadline) -> None:
-        """Wait until each send is stored or has failed. Raises `KafkaTimeoutError` at the deadline."""
-        late_send = unstored_sends.wait_for_outcomes(sends, deadline)
-        if late_send is not None:
-            raise self._timeout_error(late_send)
+    def _pending_sends(self, last_number: float) -> list[Send]:
+        with unstored_sends.lock:
+            numbers = list(unstored_sends.numbers.items())
+            return [send for send, number in numbers if number <= last_number and number in self._sends]
 
-    def _timeout_error(self, send: Send) -> KafkaTimeoutError:
+    def _first_failure(self, last_number: float) -> FailedRecords | None:
+        for number, failed in self.failed.copy().items():
+            if number <= last_number:
+                return failed.failures[0]
+        return None
+
+    def _timeout_error(self, destination: str) -> KafkaTimeoutError:
         return KafkaTimeoutError(
-            f"the progress of {self._owner} was not stored, because an earlier send to {send.destination} is not "
-            "stored yet: check that store, and try again"
+            f"the progress of {self._owner} was not stored, because an earlier send to {destination} is not stored "
+            f"yet: check that store, and try again. {_UNRELATED_SENDS}"
         )
 
 
 @contextmanager
-def temporary_barrier(owner: str) -> Iterator[SendBarrier]:
+def temporary_barrier(owner: str, backend: Backend | None = None) -> Iterator[SendBarrier]:
     """Track sends during a block, for progress that belongs to no member."""
     barrier = SendBarrier(owner)
     try:
-        barrier.open()
+        barrier.open(backend=backend)
         yield barrier
     finally:
         barrier.close()

@@ -117,6 +117,9 @@ class KafkaTopics:
     def recent(self, topic: TopicState) -> TopicState:
         return self.current(topic) if self._states.is_old(topic) else topic
 
+    def is_recent(self, topic: TopicState) -> bool:
+        return not self._states.is_old(topic)
+
     def validate(self, settings: Mapping[str, Any]) -> None:
         if settings.get("key_index"):
             raise unsupported("key_index=", "use topic.items(), or keep the topic in a kafkalite store or server")

@@ -62,6 +62,9 @@ class ServerTopics:
     def recent(self, topic: TopicState) -> TopicState:
         return self.current(topic) if self._states.is_old(topic) else topic
 
+    def is_recent(self, topic: TopicState) -> bool:
+        return not self._states.is_old(topic)
+
     def settings(self, topic: TopicState) -> dict[str, Any]:
         return extensions.known_settings("topic", extensions.call(self._connection, Topics.settings, topic))
 
