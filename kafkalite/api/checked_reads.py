@@ -11,7 +11,7 @@ first time that a transaction encloses a request for records, they become its pr
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import repeat, starmap
@@ -24,7 +24,7 @@ from kafkalite.api.enclosing import Scope, may_be_enclosed, on_next_entry
 from kafkalite.api.handle import TopicHandle
 from kafkalite.api.history import take_first
 from kafkalite.api.positions import timestamp_of
-from kafkalite.backend.protocols import Backend, Fetched, KeyPage, Reader, Source
+from kafkalite.backend.protocols import Backend, Fetched, KeyPage, Range, Reader, Source
 from kafkalite.errors import DeserializationError
 from kafkalite.model import Position, Record
 from kafkalite.runtime import mutex
@@ -36,10 +36,11 @@ MAX_RUN_RECORDS: Final = 2048
 
 
 class ScanExtent(NamedTuple):
-    """The ends that a scan has found, by partition."""
+    """The offsets that a scan covers, up to the ends that it has found at `position` (`ReadBounds`)."""
 
     topic: TopicHandle
-    ends: Mapping[int, int]
+    ranges: Sequence[Range]
+    position: int
     partition_count: int
     """The number of partitions, if a new one would belong to the scan. Otherwise 0."""
 

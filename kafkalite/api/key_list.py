@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from typing import Any, cast
 
 from kafkalite.api.batches import decode_records
-from kafkalite.api.checked_reads import CheckedReader, OpenRead
+from kafkalite.api.checked_reads import CheckedReader, OpenRead, ScanExtent
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.handle import TopicHandle
-from kafkalite.backend.protocols import KeyListPage
+from kafkalite.backend.protocols import KeyListPage, Range
 from kafkalite.errors import ConfigError, DeserializationError
 from kafkalite.formats.serde.base import brief
 from kafkalite.formats.serde.plain import BytesSerde, StrSerde
@@ -34,8 +34,9 @@ class KeyListReader:
         self._prefix = prefix
         self._page: KeyListPage | None = topic._backend.topics.keys(topic._state, prefix, b"")
         """The page that is read, and not taken yet."""
-        self.ends = dict(enumerate(self._page.ends))
-        """The end offset of each partition, as of the first page."""
+        self._ends = self._page.ends
+        ranges = [tuple.__new__(Range, (n, self._page.starts[n], end)) for n, end in enumerate(self._ends)]
+        self.extent = tuple.__new__(ScanExtent, (topic, ranges, self._page.position, len(ranges)))
         self._next_start: bytes | None = None
         self._held_keys: list[bytes] = []
         """Keys that must wait, because a later page may have one that sorts before them."""
@@ -48,7 +49,7 @@ class KeyListReader:
         if page is None:
             if self._next_start is None:
                 raise StopIteration
-            page = topic._backend.topics.keys(topic._state, self._prefix, self._next_start)
+            page = topic._backend.topics.keys(topic._state, self._prefix, self._next_start, self._ends)
 
         raw_keys = sorted(self._held_keys + page.keys)
         ready_count = len(raw_keys) if page.next_start is None else bisect_left(raw_keys, page.min_later_key)

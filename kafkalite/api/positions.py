@@ -49,18 +49,14 @@ def catching_up(
 
 
 def resolve_range(
-    topic: TopicState, partitions: Sequence[int], start: Position, until: Until, topics: Topics
+    topic: TopicState, bounds: Mapping[int, tuple[int, int]], start: Position, until: Until, topics: Topics
 ) -> list[Range]:
-    """Return the offsets to read in each partition. Raises `ConfigError`, `OffsetOutOfRangeError`.
+    """Return the offsets to read in each partition of `bounds`. Raises `ConfigError`, `OffsetOutOfRangeError`.
 
     A read with an end selects its records by time afterward (`api.periods`), so it may begin before a time in `start`.
     """
-    # Only two mappings select partitions. Saved offsets alone must not, because they lack those that were empty.
-    if isinstance(start, Mapping) and isinstance(until, Mapping):
-        partitions = [partition for partition in partitions if partition in start or partition in until]
-    bounds = topics.stable_bounds(topic, partitions)
     if isinstance(start, datetime | timedelta):
-        starts = topics.offsets_for_time(topic, partitions, timestamp_of(start, "start"), is_exact=until is None)
+        starts = topics.offsets_for_time(topic, list(bounds), timestamp_of(start, "start"), is_exact=until is None)
     else:
         starts = _resolve_position(topic, bounds, start, "start")
     if len(starts) < len(bounds):

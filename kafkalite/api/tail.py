@@ -7,7 +7,7 @@ network each reader is a new Kafka consumer. It keeps the records that it finds,
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -75,9 +75,8 @@ class _PartitionTail:
 class TailSearch:
     """Searches for the last `count` records of each partition of a source. `source` then has their offsets."""
 
-    def __init__(self, backend: Backend, source: Source, count: int, partition_count: int) -> None:
+    def __init__(self, backend: Backend, source: Source, count: int, bounds: Mapping[int, tuple[int, int]]) -> None:
         self._backend = backend
-        bounds = backend.topics.stable_bounds(source.topic, range(partition_count))
         self._tails = {partition: _PartitionTail(*offsets, count) for partition, offsets in bounds.items()}
         self._keeps_records = count <= MAX_KEPT_RECORDS
         self._kept_bytes = 0

@@ -29,7 +29,7 @@ from kafkalite.api.positions import (
 from kafkalite.api.reverse import FIRST_KEY_RECORDS, KeyWindow, ReverseReader, scan_windows
 from kafkalite.api.tail import TailSearch
 from kafkalite.backend import calls
-from kafkalite.backend.protocols import Backend, KeyRange, Range, Reader, Source
+from kafkalite.backend.protocols import Backend, KeyRange, Range, ReadBounds, Reader, Source
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import (
     ConfigError,
@@ -39,6 +39,7 @@ from kafkalite.model import (
     Position,
     Until,
 )
+from kafkalite.system import lifecycle
 from kafkalite.system.wakeup import Wait
 
 _new_tuple = tuple.__new__
@@ -47,9 +48,10 @@ _new_tuple = tuple.__new__
 
 def open_table(topic: TopicHandle) -> OpenRead:
     """Open the reader of `items`."""
-    # The ends come first, so that they are not newer than the snapshot.
-    ends = end_offsets(topic)
-    return OpenRead(topic._backend.table_reader(topic._topic_source), [ScanExtent(topic, ends, len(ends))])
+    by_topic, position = topic._backend.topics.read_bounds([topic._current_state()])
+    ranges = [_new_tuple(Range, (partition, *bounds)) for partition, bounds in by_topic[topic.name].items()]
+    reader = topic._backend.table_reader(Source(topic._state, topic.key_serde, topic.value_serde, ranges))
+    return OpenRead(reader, [ScanExtent(topic, ranges, position, len(ranges))])
 
 
 def open_keys(topic: TopicHandle, prefix: str | bytes | None) -> OpenRead:
@@ -57,7 +59,7 @@ def open_keys(topic: TopicHandle, prefix: str | bytes | None) -> OpenRead:
     topic._handle.check_open()
     raw_prefix = b"" if prefix is None else topic._encoder.raw_key(prefix)
     reader = KeyListReader(topic, raw_prefix)
-    return OpenRead(reader, [ScanExtent(topic, reader.ends, len(reader.ends))])
+    return OpenRead(reader, [reader.extent])
 
 
 def open_read(
@@ -208,13 +210,12 @@ def open_tail(topic: TopicHandle, n: int, key: object, wait: Wait | None) -> Ope
             return OpenRead(_history_to_end(topic, history, wait, n), [key_extent])
 
     raw_key = None if key is None else topic._encoder.raw_key(key)
-    search = TailSearch(
-        topic._backend, topic._topic_source._replace(only_key=raw_key), n, topic._current_state().partition_count
-    )
+    by_topic, position = topic._backend.topics.read_bounds([topic._current_state()])
+    search = TailSearch(topic._backend, topic._topic_source._replace(only_key=raw_key), n, by_topic[topic.name])
     reader = catching_up(topic._backend, search.reader(wait), [search.source], wait, n)
 
-    ends = {partition: end or 0 for partition, _, end in search.source.ranges}
-    extent: Extent = ScanExtent(topic, ends, len(ends)) if key is None else KeyExtent(topic, key, None, None)
+    ranges = search.source.ranges
+    extent = ScanExtent(topic, ranges, position, len(ranges)) if key is None else KeyExtent(topic, key, None, None)
     return OpenRead(reader, [extent] if n else ())
 
 
@@ -228,8 +229,9 @@ def open_topics(
 
     sources = []
     extents: list[Extent] = []
+    found = backend.topics.read_bounds([topic._current_state() for topic in topics])
     for topic in topics:
-        source, topic_extents = resolve_scan(topic, None, None, start, until)
+        source, topic_extents = resolve_scan(topic, None, None, start, until, found)
         sources.append(source)
         extents += topic_extents
 
@@ -240,51 +242,62 @@ def open_topics(
 
 
 def resolve_scan(
-    topic: TopicHandle, partition: int | None, key: Any, start: Position, until: Until
+    topic: TopicHandle, partition: int | None, key: Any, start: Position, until: Until, found: ReadBounds | None = None
 ) -> tuple[Source, list[Extent]]:
-    """Resolve the arguments of `read` to offsets, and return those with the read's extents."""
-    source = _source(topic, partition, key, start, until)
-    if until is None:
-        return source, [FollowerExtent(topic)]
+    """Validate the arguments of `read`, resolve them to offsets, and return those with the read's extents.
 
-    # An end that the caller has given is no part of the extent.
-    if until == "earliest" or isinstance(until, int):
-        return source, []
-    explicit_ends = until if isinstance(until, Mapping) else {}
-    ends = {number: end for number, _, end in source.ranges if end is not None and number not in explicit_ends}
-    if not ends:
-        return source, []
-
-    selects_partitions = partition is not None or (isinstance(start, Mapping) and isinstance(until, Mapping))
-    partition_count = 0 if selects_partitions or key is not None else len(source.ranges)
-    return source, [ScanExtent(topic, ends, partition_count)]
-
-
-def _source(topic: TopicHandle, partition: int | None, key: object, start: Position, until: Until) -> Source:
-    """Validate the arguments of `read`, and resolve them to offsets."""
-    state = topic._current_state()
+    A read of several topics has `found` the bounds of all of them already.
+    """
+    state = topic._current_state() if found is None else topic._state
     raw_key = None if key is None else topic._encoder.raw_key(key)
     if raw_key is not None and partition is None and state.settings["key_index"]:
         partition = topic._encoder.partition_of(raw_key)
     if partition is not None:
         state.log_id(partition)  # raises UnknownPartitionError
 
-    partitions = range(state.partition_count) if partition is None else [partition]
-    ranges = resolve_range(state, partitions, start, until, topic._backend.topics)
+    # Only two mappings select partitions. Saved offsets alone must not, because they lack those that were empty.
+    partitions = None if partition is None else [partition]
+    explicit_ends = until if until != "end" and isinstance(until, Mapping) else None
+    if explicit_ends is not None and isinstance(start, Mapping):
+        partitions = [n for n in partitions or range(state.partition_count) if n in start or n in explicit_ends]
+
+    by_topic, position = found or topic._backend.topics.read_bounds([state], partitions)
+    bounds = by_topic[state.name]
+    if found and partitions is not None:
+        bounds = {number: bounds[number] for number in partitions if number in bounds}
+    ranges = resolve_range(state, bounds, start, until, topic._backend.topics)
     follows_new_partitions = until is None and partition is None
-    return Source(state, topic.key_serde, topic.value_serde, ranges, follows_new_partitions, raw_key)
+    source = _new_tuple(Source, (state, topic.key_serde, topic.value_serde, ranges, follows_new_partitions, raw_key))
+    if until is None:
+        return source, [FollowerExtent(topic)]
+
+    # An end that the caller has given is no part of the extent.
+    partition_count = len(ranges) if partitions is None and key is None else 0
+    if explicit_ends:
+        ranges = [offsets for offsets in ranges if offsets.partition not in explicit_ends]
+    if not ranges or until == "earliest" or isinstance(until, int):
+        return source, []
+    return source, [_new_tuple(ScanExtent, (topic, ranges, position, partition_count))]
 
 
 def end_offsets(topic: TopicHandle, isolation_level: str = "read_committed") -> dict[int, int]:
     """Return where each partition ends."""
     config_table.SETTINGS["group"]["isolation_level"].check(isolation_level)
+    found = topic._backend.topics.read_bounds([topic._current_state()], None, isolation_level == "read_committed")
+    return {partition: end for partition, (_, end) in found.by_topic[topic.name].items()}
 
-    partitions = range(topic._current_state().partition_count)
-    if isolation_level == "read_committed":
-        bounds = topic._backend.topics.stable_bounds(topic._state, partitions)
-    else:
-        bounds = topic._backend.topics.bounds(topic._state, partitions)
-    return {partition: end for partition, (_, end) in bounds.items()}
+
+@lifecycle.call
+def bounds_of(topics: Sequence[TopicHandle]) -> dict[str, dict[int, tuple[int, int]]]:
+    """For SQL and the command line: return `ReadBounds.by_topic` for topics of one store. This stores no sends."""
+    return topics[0]._backend.topics.read_bounds([topic._current_state() for topic in topics]).by_topic
+
+
+@lifecycle.call
+def is_overtaken(topic: TopicHandle, ends: Mapping[int, int]) -> bool:
+    """For SQL: return whether compaction may have replaced a record with one at or after these ends."""
+    replacement_ends = topic._backend.topics.replacement_ends(topic._state, dict.fromkeys(ends, 0))
+    return any(replacement_ends.get(partition, INT64_MAX) > end for partition, end in ends.items())
 
 
 def key_filter[K](key: K | EllipsisType) -> K | None:

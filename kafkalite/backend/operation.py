@@ -109,7 +109,7 @@ class Operation:
         self.priority = priority
         self.decide = decide
         """Computes `appends` from a `WritableSnapshot`, under the write lock. Only a local store sets it."""
-        self.expectations: Sequence[Expectation] = ()
+        self.expectations: Sequence[Precondition] = ()
         """The commit's preconditions. If there is a `decide` function, it checks them."""
         self.min_free = 0.0
         """The fraction of a bounded store that must remain free."""
@@ -143,3 +143,22 @@ class Expectation(NamedTuple):
     offset: int
     partition_count: int = 0
     """The number of partitions when the key was read, if it must not change. An empty topic can get more."""
+
+
+class ScanExpectation(NamedTuple):
+    """A commit's precondition: a log still ends at `offset`, and none of its records from `start` on was deleted."""
+
+    topic: TopicState
+    log_id: int
+    offset: int
+    partition_count: int
+    start: int
+    position: int
+    """When the log was scanned, as the end of the journal."""
+
+    @property
+    def key(self) -> None:
+        """A scan depends on all keys."""
+
+
+Precondition = Expectation | ScanExpectation

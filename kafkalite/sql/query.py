@@ -15,7 +15,7 @@ from kafkalite.sql.ksql import expanded, uses_offsets
 from kafkalite.sql.lease import Lease, leaves_no_trace
 from kafkalite.sql.persistent import Insertion
 from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
-from kafkalite.sql.stored import StoredRecords
+from kafkalite.sql.stored import StoredRecords, ranges_of
 from kafkalite.sql.syntax import Node, parse, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.topics import AnyTopic, SourceTopic, infer, referenced_topics, visible_topics, with_hint
@@ -71,10 +71,10 @@ def run(
 class _Source:
     """A topic of a query: its records, its columns, and the table that the query is bound to."""
 
-    def __init__(self, topic: SourceTopic, usage: columns.ColumnUsage) -> None:
+    def __init__(self, topic: SourceTopic, ranges: dict[int, range], usage: columns.ColumnUsage) -> None:
         self.topic = topic
         self.layout = topic.initial_layout(usage.names)
-        self._records = StoredRecords(topic, self.layout)
+        self._records = StoredRecords(topic, ranges, self.layout)
         self._has_star = usage.has_star
         self._names_error = "_error" in map(str.lower, usage.names)
         self._uses_all_fields = usage.has_star or self._names_error
@@ -147,8 +147,10 @@ class StoredQuery:
         self._usage = columns.usage(self._tree, tokens)
         self._has_final_names = not self._usage.has_star
         tables = [token for token in tokens if self._tree is None or token.strip('"').lower() in self._usage.tables]
-        for name in referenced_topics(store, tables):
-            self._sources[name] = _Source(SourceTopic(store, name, handles), self._usage)
+        topics = [SourceTopic(store, name, handles) for name in referenced_topics(store, tables)]
+        ranges = ranges_of(topics)
+        for topic in topics:
+            self._sources[topic.name] = _Source(topic, ranges[topic.name], self._usage)
 
         if self._tree is not None and uses_offsets(self._tree):
             is_table = {name.lower(): source.topic.is_compacted for name, source in self._sources.items()}

@@ -1,27 +1,44 @@
-"""Scans a topic for a query, skipping the partitions, offsets, timestamps and keys that its condition excludes."""
+"""Scans a topic for a query, skipping the partitions, offsets, timestamps and keys that its condition excludes.
+
+A query has the records before the ends that it has found for all of its topics at once, however late or often it reads
+them. Only if compaction replaces one of them meanwhile does a table have the later record of that key.
+"""
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import timedelta
-from itertools import islice
+from itertools import chain, islice
 
 from kafkalite.api import enclosing
+from kafkalite.api.topic_reads import bounds_of, is_overtaken
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, SAMPLE_RECORDS, Layout, sample
-from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, offset_ranges, read_ranges
-from kafkalite.model import EPOCH
+from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, read_ranges
+from kafkalite.model import EPOCH, RawRecord
 from kafkalite.sql.chunks import from_records, latest
 from kafkalite.sql.table import Condition
 from kafkalite.sql.topics import RawTopic, SourceTopic
 
 
+def ranges_of(topics: Sequence[SourceTopic]) -> dict[str, dict[int, range]]:
+    """Return the offsets of each partition of these topics, from one snapshot that has this process's earlier sends."""
+    if not topics:
+        return {}
+    for topic in topics:
+        topic.raw.end_offsets()  # This stores the sends.
+
+    by_topic = bounds_of([topic.raw for topic in topics])
+    return {name: {number: range(*bounds) for number, bounds in found.items()} for name, found in by_topic.items()}
+
+
 class StoredRecords:
     """The records that a topic has when the query is prepared. For a compacted topic, the last record of each key."""
 
-    def __init__(self, topic: SourceTopic, layout: Layout) -> None:
+    def __init__(self, topic: SourceTopic, ranges: dict[int, range], layout: Layout) -> None:
         self._layout = layout
         self._topic = topic
-        self._ranges = offset_ranges(topic.raw)
+        self._ranges = ranges
+        self._ends = {number: offsets.stop for number, offsets in ranges.items()}
         self._state: list[Chunk] | None = None
         """The last record of each key of a compacted topic, once a scan has cached them."""
 
@@ -55,6 +72,8 @@ class StoredRecords:
             # In a task, a query's result must not depend on whether its plan has a lookup or a scan.
             with enclosing.suspended():
                 records = [topic.raw.get(key, partition=number) for number in self._ranges]
+            if self._later_ranges():
+                records = [self._last_record(number, key) for number in self._ranges]
             yield from from_records(filter(None, records))
             return
 
@@ -76,10 +95,49 @@ class StoredRecords:
         return islice(self(), 1)
 
     def _current_state(self) -> Iterator[Chunk]:
-        raw = self._topic.raw
         if self._topic.has_key_index:
-            return from_records(raw.items())
-        return latest(from_batches(raw.batches()))
+            return from_records(self._indexed_state())
+        return latest(from_batches(self._table_batches()))
+
+    def _table_batches(self) -> Iterator[RawBatch]:
+        """Read to the query's ends, and if compaction has overtaken that, on to the replacements."""
+        raw = self._topic.raw
+        yield from raw.batches(until=self._ends)
+        later_ranges = self._later_ranges()
+        if later_ranges and is_overtaken(raw, self._ends):
+            yield from self._later_batches(later_ranges)
+
+    def _indexed_state(self) -> Iterator[RawRecord]:
+        """Return the topic's items, and for each key that has changed since the query's ends, its record there."""
+        raw = self._topic.raw
+        items = raw.items()
+        later_ranges = self._later_ranges()
+        if not later_ranges:
+            return items
+
+        changed = {(batch.partition, key) for batch in self._later_batches(later_ranges) for key in batch.keys}
+        unchanged_records = (record for record in items if (record.partition, record.key) not in changed)
+        earlier_records = (self._last_record(number, key) for number, key in changed if key is not None)
+        return chain(unchanged_records, filter(None, earlier_records))
+
+    def _later_ranges(self) -> dict[int, range]:
+        """Return the offsets after the query's ends, if there are any. Otherwise, each earlier read has ended there."""
+        bounds = bounds_of([self._topic.raw])[self._topic.name]
+        ranges = {number: range(max(start, self._ends.get(number, 0)), end) for number, (start, end) in bounds.items()}
+        return ranges if any(ranges.values()) else {}
+
+    def _later_batches(self, later_ranges: dict[int, range]) -> Iterator[RawBatch]:
+        """Read on to the topic's end, which moves if compaction overtakes this read too."""
+        return self._topic.raw.batches(start={number: offsets.start for number, offsets in later_ranges.items()})
+
+    def _last_record(self, partition: int, key: bytes) -> RawRecord | None:
+        """Look up a key's last record before the query's ends, unless it is a tombstone."""
+        raw = self._topic.raw
+        end = self._ends.get(partition, 0)
+        record = next(raw.read(partition, key=key, until=end, reverse=True), None)
+        if record is None and is_overtaken(raw, {partition: end}):
+            record = next(raw.read(partition, key=key, until=MAX_OFFSET, reverse=True), None)
+        return None if record is None or record.value is None else record
 
 
 def _history(topic: RawTopic, ranges: dict[int, range], key: bytes) -> Iterator[RawBatch]:

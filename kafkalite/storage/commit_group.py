@@ -35,7 +35,7 @@ from kafkalite.formats.records.envelope import SealedBatch
 from kafkalite.runtime import interrupts
 from kafkalite.storage import append_rules, catalog, free_space, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.index import checkpoint, index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, deletions, index, key_index, ledger, secondary
 from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index import BatchRow, ProducerState
 from kafkalite.storage.index.producers import duplicate_offset, next_state
@@ -454,6 +454,7 @@ class CommitGroup:
             row = BatchRow(last_offset, tail.position, size, batch.max_timestamp, is_copy=True)
             rows_by_log.setdefault(log_id, []).append((base_offset, row))
             tail.position += frame.padded_size(size)
+        end = tail.position
 
         def replace_rows(transaction: lmdb.Transaction) -> int:
             """Return the work that this adds to a recovery."""
@@ -466,6 +467,8 @@ class CommitGroup:
                 work += checkpoint.work_of_copy(len(copy.replaced), dropped_count)
             for log_id, rows in rows_by_log.items():
                 ledger.replace_batches(transaction, log_id, rows)
+                if deleted_offsets := operation.deleted_offsets.get(log_id):
+                    deletions.add(transaction, log_id, [(deleted_offsets[-1], end)])
             return work
 
         self.written.append(replace_rows)

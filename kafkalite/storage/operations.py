@@ -1,6 +1,6 @@
 """The kinds of operations that the store itself commits, and what a commit raises when it needs space."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from kafkalite.backend.operation import Append, Operation, Priority
@@ -53,7 +53,7 @@ class Relocation(InternalWrite):
     `also` returns appends for the same commit, under WRITE. It may still change the list of copies.
     """
 
-    __slots__ = ("copies",)
+    __slots__ = ("copies", "deleted_offsets")
 
     def __init__(self, copies: Sequence[Copy], priority: Priority, also: Decide = lambda _: ()) -> None:
         def decide(snapshot: WritableSnapshot) -> list[Append]:
@@ -62,6 +62,8 @@ class Relocation(InternalWrite):
 
         super().__init__((), decide, priority)
         self.copies = copies
+        self.deleted_offsets: Mapping[int, Sequence[int]] = {}
+        """If the copies delete a key: the ascending offsets of its records, by log."""
 
 
 class SplittableRelocation(Relocation):

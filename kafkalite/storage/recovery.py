@@ -49,7 +49,16 @@ from kafkalite.formats.records.envelope import HEADER_SIZE, Envelope, SealedBatc
 from kafkalite.storage import internal_logs, validation
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
 from kafkalite.storage.commit_group import segment_row
-from kafkalite.storage.index import checkpoint, index, key_index, key_recovery, ledger, replacements, secondary
+from kafkalite.storage.index import (
+    checkpoint,
+    deletions,
+    index,
+    key_index,
+    key_recovery,
+    ledger,
+    replacements,
+    secondary,
+)
 from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
 from kafkalite.storage.index.key_recovery import IndexedLog
@@ -339,6 +348,8 @@ class Derivation:
         """The last offsets of the cleaner's copies, by log id."""
         self._compacted_logs: set[int] = set()
         """The logs from which compaction may have removed records, whatever their cleanup policy is now."""
+        self._deletions: dict[int, list[replacements.Hint]] = {}
+        """The deletion hints of each log that has any."""
         self.ends: dict[int, int] = {}
         """The end offset of each log so far."""
         self.work = 0
@@ -365,6 +376,8 @@ class Derivation:
             self.ends[log_id], self._max_timestamps[log_id] = index.log_end(transaction, log_id)
             if ledger.totals(transaction, log_id).replacements:
                 self._compacted_logs.add(log_id)
+            if hints := deletions.hints_of(transaction, log_id):
+                self._deletions[log_id] = hints
         self._checkpoint_ends = dict(self.ends)
 
         for key, value in index.rows(transaction, index.PRODUCERS):
@@ -452,6 +465,8 @@ class Derivation:
         self._replaced.append((log_id, first, row))
         if replacements.may_be_compacted(envelope):
             self._compacted_logs.add(log_id)
+            hints = [*self._deletions.get(log_id, ()), deletions.assumed_hint(row)]
+            self._deletions[log_id] = replacements.reduced(hints)
 
         log_end = self.ends.get(log_id, 0)
         if end > log_end:
@@ -483,6 +498,7 @@ class Derivation:
         self._target.write(ledger.mark_all)
         # It is also unknown which records superseded those that compaction removed. Assume each log's last record.
         self._target.write(replacements.rebuild, self._compacted_logs)
+        self._target.write(deletions.rebuild, self._deletions)
 
     def index_keys(self, journal: Journal, report: Report) -> None:
         """Complete the key index, after `finish`."""

@@ -1,10 +1,10 @@
-"""The scans of a transaction. The end of each partition that it has scanned is a precondition of its commit."""
+"""The scans of a transaction. Its commit requires that they have gained no records, and lost none to a deletion."""
 
-from collections.abc import Mapping
-
-from kafkalite.backend.operation import Expectation
+from kafkalite.api.checked_reads import ScanExtent
+from kafkalite.backend.operation import ScanExpectation
 from kafkalite.backend.protocols import Backend
 from kafkalite.backend.topic_state import TopicState
+from kafkalite.config import INT64_MAX
 
 
 class Scans:
@@ -13,21 +13,26 @@ class Scans:
     def __init__(self, backend: Backend, topic: TopicState) -> None:
         self._backend = backend
         self._topic = topic
+        self._starts: dict[int, int] = {}
         self._ends: dict[int, int] = {}
+        self._position = INT64_MAX
         self._partition_count = 0
         """The number of partitions that a scan of the whole topic has found, or 0."""
 
-    def add(self, ends: Mapping[int, int], partition_count: int) -> None:
+    def add(self, extent: ScanExtent) -> None:
         """Add a scan. If two of them differ, the older one decides, so that the commit has a conflict."""
-        if max(ends) >= self._topic.partition_count:
+        _, ranges, position, partition_count = extent
+        if max(offsets.partition for offsets in ranges) >= self._topic.partition_count:
             self._backend.topics.current(self._topic)  # The scan has used another connection, which knew of more.
 
-        for partition, end in ends.items():
-            self._ends[partition] = min(end, self._ends.get(partition, end))
+        for partition, start, end in ranges:
+            self._starts[partition] = min(start, self._starts.get(partition, INT64_MAX))
+            self._ends[partition] = min(end or 0, self._ends.get(partition, INT64_MAX))
+        self._position = min(position, self._position)
         self._partition_count = min(filter(None, (self._partition_count, partition_count)), default=0)
 
     def is_outdated(self) -> bool:
-        """Return whether a scan would now end elsewhere."""
+        """Return whether a scan would now end elsewhere, or lack deleted records."""
         if not self._ends:
             return False  # The scan was refused.
 
@@ -35,11 +40,13 @@ class Scans:
         if self._partition_count and topics.current(self._topic).partition_count != self._partition_count:
             return True
         bounds = topics.bounds(self._topic, list(self._ends))
-        return any(end != self._ends[partition] for partition, (_, end) in bounds.items())
+        has_moved = any(end != self._ends[partition] for partition, (_, end) in bounds.items())
+        return has_moved or topics.has_deletions(self._topic, self._starts, self._position)
 
-    def expectations(self) -> list[Expectation]:
+    def expectations(self) -> list[ScanExpectation]:
         """Return the preconditions of the commit."""
+        topic = self._topic
         return [
-            Expectation(self._topic, self._topic.log_id(partition), None, end, self._partition_count)
-            for partition, end in self._ends.items()
+            ScanExpectation(topic, topic.log_id(n), end, self._partition_count, self._starts[n], self._position)
+            for n, end in self._ends.items()
         ]

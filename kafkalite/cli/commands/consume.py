@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import rich_click as click
 
 import kafkalite
+from kafkalite.api import topic_reads
 from kafkalite.cli import output
 from kafkalite.cli.app import examples
 from kafkalite.cli.command import StoreCommand
@@ -32,7 +33,7 @@ from kafkalite.cli.options import (
     store_or_url_argument,
     until_option,
 )
-from kafkalite.cli.position import PositionSpec, bounds_of, key_argument
+from kafkalite.cli.position import PositionSpec, key_argument
 from kafkalite.cli.record_format import FormatError, Printer, RawRecord, printer
 from kafkalite.errors import StorePermissionError, UnknownPartitionError
 from kafkalite.system.signals import WAIT_SECONDS
@@ -227,9 +228,13 @@ def _scans(
     reverse: bool,
 ) -> Iterator[ReadRange]:
     """Yield the ranges to read, in order. Each requested partition is its own range."""
+    topics = {name: get_topic(opened, name) for name in keys}
+    bounds_by_topic = topic_reads.bounds_of(list(topics.values()))
+    has_several_ranges = len(topics) > 1 or len(partitions) > 1
+
     for name, key in keys.items():
-        topic = get_topic(opened, name)
-        known = bounds_of(topic)
+        topic = topics[name]
+        known = bounds_by_topic[name]
         for number in partitions:
             if number not in known:
                 raise UnknownPartitionError(
@@ -242,10 +247,14 @@ def _scans(
 
         # A reverse read reaches its start last, when retention may have moved the earliest offset.
         begin = "earliest" if reverse and start.kind == "earliest" else resolve(start)
+        finish: Any
         if follow:
             finish = None
         elif until is None or until.kind == "latest":
             finish = "end"
+            # Each range would find its end at another time. That of a compacted topic must be able to move, though.
+            if has_several_ranges and "compact" not in topic.settings["cleanup_policy"]:
+                finish = {number: end for number, (_, end) in bounds.items()}
         else:
             finish = resolve(until)
 

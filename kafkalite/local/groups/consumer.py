@@ -38,6 +38,7 @@ from kafkalite.local.groups.admin import read_offsets
 from kafkalite.local.groups.assignment import OwnedPartitions
 from kafkalite.local.groups.heartbeat import heartbeat_service
 from kafkalite.local.groups.member import Membership
+from kafkalite.local.read import log_reader
 from kafkalite.model import TopicPartition
 from kafkalite.runtime.log import rarely
 from kafkalite.storage.engine import Engine
@@ -230,11 +231,13 @@ class LocalMember:
 
         subscription = self._config.subscription
         names = subscription.names(lambda: self._engine.read(self.membership.matching_topics, subscription.patterns))
+        topics = [self._engine.topic(name) for name in names]
+        is_committed = self._config.settings["isolation_level"] == "read_committed"
+        bounds = log_reader.read_bounds(self._engine, topics, None, is_committed).by_topic
+
         ends: dict[int, int] = {}
-        for name in names:
-            topic = self._engine.topic(name)
-            bounds = self._assignment.visible_bounds(topic, range(topic.partition_count))
-            for number, (_, end) in bounds.items():
+        for topic in topics:
+            for number, (_, end) in bounds[topic.name].items():
                 ends[topic.log_ids[number]] = end
         return ends
 

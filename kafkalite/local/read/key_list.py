@@ -3,9 +3,13 @@
 A page has the keys of all partitions in a range of key tokens (`storage.index.key_index`). A short key is its own
 token. The token of a long key ends in a digest, so that key is read from its last record. Keys that begin with the
 same `LONG_KEY_PREFIX_BYTES` may therefore come in any order, and a page tells its reader which ones are safe to sort.
+
+The first page finds the ends of the partitions. Later ones list the keys as they were at those ends, so that all pages
+together have whole commits.
 """
 
 from bisect import bisect_left
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kafkalite.backend.protocols import KeyListPage
@@ -24,6 +28,8 @@ PAGE_ROWS: Final = 1024
 MIN_PARTITION_ROWS: Final = 16
 MAX_LONG_KEYS: Final = 256
 """Records that a page reads for its long keys."""
+_new_tuple: Final = tuple.__new__
+"""Creates a named tuple without the cost of its constructor."""
 _MAX_TOKEN_BYTES: Final = MAX_KEY_BYTES + 1
 _AFTER_ALL_TOKENS: Final = b"\xff" * (_MAX_TOKEN_BYTES + 1)
 
@@ -47,57 +53,74 @@ class _Found(NamedTuple):
     """The token at which the search has ended."""
 
 
-def page(engine: Engine, topic: TopicState, prefix: bytes, start: bytes) -> KeyListPage:
+def page(engine: Engine, topic: TopicState, prefix: bytes, start: bytes, ends: Sequence[int] = ()) -> KeyListPage:
     """Return a page of keys; see `Topics.keys`. `start` is a key token."""
     try:
         # The cleaner may move the batch of a long key after its lookup.
-        return retrying(_page, engine, topic, prefix, start[:_MAX_TOKEN_BYTES])
+        return retrying(_page, engine, topic, prefix, start[:_MAX_TOKEN_BYTES], ends)
     except UnreadableBatchError as error:
         raise table.damaged(topic, error) from None
 
 
-def _page(engine: Engine, topic: TopicState, prefix: bytes, start: bytes) -> KeyListPage:
+def _page(engine: Engine, topic: TopicState, prefix: bytes, start: bytes, first_ends: Sequence[int]) -> KeyListPage:
     token_prefix = prefix[:LONG_KEY_PREFIX_BYTES]
     prefix_end = token_prefix + _AFTER_ALL_TOKENS
 
-    def search(snapshot: Snapshot) -> tuple[_Found, list[int], bool]:
-        snapshot.refresh(topic)
-        require_key_index(topic)
-        ends = [] if start else list(map(snapshot.log_end_offset, topic.log_ids))
-        return _find(snapshot, topic, max(start, token_prefix), prefix_end), ends, _is_published(snapshot, topic)
-
-    found, ends, is_published = engine.read(search)
+    found, ends, starts, position, is_published = engine.read(
+        _search, topic, max(start, token_prefix), prefix_end, first_ends if start else None
+    )
     if not is_published:
         engine.flush()  # Otherwise a crash could take back a key that was listed.
 
-    keys, end = _read_long_keys(engine, found) if found.long_keys else (found.short_keys, found.end)
+    keys, long_keys, end = found
+    if long_keys:
+        keys, end = _read_long_keys(engine, found)
     if prefix != token_prefix:
         keys = [key for key in keys if key.startswith(prefix)]
     next_start = None if end == prefix_end else end
-    return KeyListPage(keys, next_start, end[:LONG_KEY_PREFIX_BYTES], ends)
+    return _new_tuple(KeyListPage, (keys, next_start, end[:LONG_KEY_PREFIX_BYTES], ends, starts, position))
 
 
-def _is_published(snapshot: Snapshot, topic: TopicState) -> bool:
-    """Return whether readers see all records of a topic."""
-    if snapshot.positions.published >= snapshot.positions.tail:
-        return True
-    return all(snapshot.high_watermark(log_id) == snapshot.log_end_offset(log_id) for log_id in topic.log_ids)
+def _search(
+    snapshot: Snapshot, topic: TopicState, start: bytes, end: bytes, first_ends: Sequence[int] | None
+) -> tuple[_Found, list[int], list[int], int, bool]:
+    """Return a page's keys, `ends`, `starts` and `position`, and whether readers see all records of the topic.
+
+    `first_ends` is None for the first page.
+    """
+    snapshot.refresh(topic)
+    require_key_index(topic)
+    found = _find(snapshot, topic, start, end, first_ends or ())
+
+    ends = []
+    starts = []
+    if first_ends is None:
+        for log_id in topic.log_ids:
+            ends.append(snapshot.log_end_offset(log_id))
+            starts.append(snapshot.log_start_offset(log_id))
+
+    position = snapshot.positions.tail
+    is_published = snapshot.positions.published >= position or all(
+        snapshot.high_watermark(log_id) == snapshot.log_end_offset(log_id) for log_id in topic.log_ids
+    )
+    return found, ends, starts, position, is_published
 
 
-def _find(snapshot: Snapshot, topic: TopicState, start: bytes, end: bytes) -> _Found:
-    """Find the first keys with start <= token < end."""
+def _find(snapshot: Snapshot, topic: TopicState, start: bytes, end: bytes, end_offsets: Sequence[int]) -> _Found:
+    """Find the first keys with start <= token < end, as they were at the partitions' `end_offsets`, if given."""
     max_rows = max(PAGE_ROWS // topic.partition_count, MIN_PARTITION_ROWS)
     offsets_by_log = {}
     all_offsets: dict[bytes, int] = {}
-    for log_id in topic.log_ids:
+    for partition, log_id in enumerate(topic.log_ids):
+        end_offset = max(0, end_offsets[partition]) if partition < len(end_offsets) else None
         # A partition that has more rows ends the page for all partitions.
-        offsets_by_log[log_id], end = snapshot.live_key_tokens(log_id, start, end, max_rows)
+        offsets_by_log[log_id], end = snapshot.live_key_tokens(log_id, start, end, max_rows, end_offset)
         all_offsets |= offsets_by_log[log_id]
 
     tokens = sorted(all_offsets)
     del tokens[bisect_left(tokens, end) :]
-    if max(map(len, tokens), default=0) <= MAX_KEY_BYTES:
-        return _Found(tokens, [], end)
+    if not tokens or max(map(len, tokens)) <= MAX_KEY_BYTES:
+        return _new_tuple(_Found, (tokens, [], end))
 
     log_of_token = {token: log_id for log_id, offsets in offsets_by_log.items() for token in offsets}
     short_keys = []

@@ -145,7 +145,9 @@ class _Deletion:
                     "deleted: stop writing to it, then try again"
                 )
             self._copy_new_batches()
-            self._engine.commit(Relocation(self._copies_to_commit, Priority.BOOKKEEPING, self._decide))
+            relocation = Relocation(self._copies_to_commit, Priority.BOOKKEEPING, self._decide)
+            relocation.deleted_offsets = self._offsets  # `_decide` completes them in place.
+            self._engine.commit(relocation)
 
     def _find_uncopied(self, snapshot: Snapshot) -> list[_KeyBatches]:
         """Return the key's batches that have no copy yet, for each log that has any."""

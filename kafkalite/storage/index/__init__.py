@@ -9,6 +9,7 @@ Modules:
     secondary      secondary indexes and sums
     ledger         the cleaner's tables
     replacements   the replacement hints
+    deletions      the deletion hints, for the scans of transactions
     stale_rows     which rows have no effect anymore
 
     checkpoint     takes and loads checkpoints

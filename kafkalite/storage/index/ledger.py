@@ -94,6 +94,8 @@ class LogTotals(NamedTuple):
     """Where the replacements of compacted records are (`replacements`)."""
     large_from: int = NEVER
     """The offset from which batches may be too large for lookups by key (`cleaner.splitting`)."""
+    deletions: Sequence[Sequence[int]] = ()
+    """Up to which offsets keys were deleted, and when (`deletions`)."""
 
 
 def key_of(table: bytes, number: int) -> bytes:

@@ -90,6 +90,113 @@ def test_a_scan_up_to_a_past_time_conflicts_with_a_late_record(store: Store, tab
     assert has_conflict(store, read, lambda: table.append(5, key="a", timestamp_ms=4))
 
 
+def seats_of(store: Store, name: str = "seats") -> Any:
+    """Return a topic with the keys k0 to k5 in partition 0, a batch each. Deleting a key appends no tombstone."""
+    seats = store.topic(name, partitions=1, key=str, value=int, key_index=True)
+    for number in range(6):
+        seats.append(number, key=f"k{number}", timestamp_ms=1000 + number)
+    return seats
+
+
+def expire(store: Store, topic: Any) -> None:
+    """Let retention remove the records of `seats_of`."""
+    topic.alter(retention_ms=3_600_000)
+    store.compact()
+
+
+DELETIONS: dict[str, Callable[[Store, Any], object]] = {
+    "delete_key": lambda _, topic: topic.delete_key("k1"),
+    "delete_records": lambda _, topic: topic.delete_records({0: 2}),
+    "retention": expire,
+}
+
+
+@on_kafkalite
+@pytest.mark.parametrize("deletion", DELETIONS)
+def test_a_scan_conflicts_with_a_deletion(store: Store, deletion: str) -> None:
+    scans: list[Callable[[Any], Any]] = [
+        lambda topic: topic.read(),
+        lambda topic: topic.read(start=1),
+        lambda topic: topic.read(reverse=True),
+        lambda topic: topic.batches(),
+        lambda topic: topic.items(),
+        lambda topic: topic.keys(),
+        lambda topic: topic.tail(5),
+        lambda topic: store.read([topic]),
+    ]
+    for number, scan in enumerate(scans):
+        seats = seats_of(store, f"seats-{number}")
+
+        assert has_conflict(store, lambda: list(scan(seats)), lambda: DELETIONS[deletion](store, seats)), number
+        assert not has_conflict(store, lambda: list(seats.read()))
+
+
+@on_kafkalite
+@pytest.mark.parametrize("deletion", DELETIONS)
+def test_a_scan_conflicts_with_a_deletion_before_the_transaction(store: Store, deletion: str) -> None:
+    seats = seats_of(store)
+    keys = seats.keys()
+    next(keys)
+
+    DELETIONS[deletion](store, seats)
+
+    assert has_conflict(store, lambda: list(keys))
+
+
+@on_kafkalite
+@pytest.mark.parametrize("deletion", DELETIONS)
+def test_a_deletion_makes_a_scan_outdated(store: Store, deletion: str) -> None:
+    seats = seats_of(store)
+
+    with store.transaction() as tx:
+        list(seats.read())
+        assert not tx.has_outdated_reads()
+        with store.autocommit():
+            DELETIONS[deletion](store, seats)
+        assert tx.has_outdated_reads()
+
+
+@on_kafkalite
+@pytest.mark.parametrize("deletion", DELETIONS)
+def test_a_deletion_before_the_start_of_a_scan_is_no_conflict(store: Store, deletion: str) -> None:
+    scans: list[Callable[[Any], Any]] = [
+        lambda topic: topic.read(start=6),
+        lambda topic: topic.read(start=timedelta(minutes=1)),
+        lambda topic: topic.read(start="latest"),
+        lambda topic: topic.tail(1),
+    ]
+    for number, scan in enumerate(scans):
+        seats = seats_of(store, f"seats-{number}")
+        seats.append(6, key="recent")
+
+        assert not has_conflict(store, lambda: list(scan(seats)), lambda: DELETIONS[deletion](store, seats)), number
+
+
+@on_kafkalite
+def test_a_deletion_in_another_partition_is_no_conflict(store: Store) -> None:
+    events = store.topic("events", partitions=2, key=str, key_index=True)
+    other = 1 - events.append(b"", key="a").partition
+
+    assert not has_conflict(store, lambda: list(events.read(other)), lambda: events.delete_key("a"))
+    assert not has_conflict(store, lambda: list(events.read(other)), lambda: events.delete_records({1 - other: 1}))
+
+
+@on_kafkalite
+def test_merging_the_batches_of_a_deleted_key_is_no_conflict(store: Store) -> None:
+    seats = seats_of(store)
+    seats.delete_key("k1")
+
+    assert not has_conflict(store, lambda: list(seats.read()), lambda: store.compact(purge=True))
+
+
+@on_kafkalite
+def test_compaction_is_no_conflict(store: Store, table: Table) -> None:
+    table.alter(cleanup_policy="compact")
+
+    assert not has_conflict(store, lambda: list(table.read()), store.compact)
+    assert values(table.read()) == [3]
+
+
 @everywhere
 def test_a_scan_up_to_explicit_offsets_adds_no_precondition(store: Store) -> None:
     events = store.topic("events", partitions=1, key=str, value=int)

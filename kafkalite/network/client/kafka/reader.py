@@ -427,22 +427,15 @@ class TableReader:
     def __init__(self, cluster: KafkaCluster, topics: Topics, source: Source) -> None:
         self._latest: dict[int, dict[bytes, tuple[Any, ...]]] = {}
         """By partition and key: the fields of the latest record, in the order of `Columns`."""
-        partitions = range(topics.current(source.topic).partition_count)
-        starts: dict[int, int] = {}
+        self._scan(cluster, topics, source)
 
         # Compaction may remove a record during the scan because a newer one was appended. A second pass finds that one.
         # A kafkalite server needs none, because it tells `CatchUpReader` how far to read.
-        pass_count = 2 if source.topic.is_compacted and not cluster.is_kafkalite else 1
-        for _ in range(pass_count):
-            bounds = topics.stable_bounds(source.topic, partitions)
-            ranges = [Range(number, max(first, starts.get(number, 0)), end) for number, (first, end) in bounds.items()]
-            sources = [source._replace(ranges=ranges)]
-            open_reader = partial(KafkaReader, cluster, topics, follow=False)
-            reader = CatchUpReader(topics, open_reader(sources), sources, open_reader)
-            with suppress(StopIteration):
-                while True:
-                    reader.take(self._add, None)
-            starts = {span.partition: span.end or 0 for span in ranges}
+        if source.topic.is_compacted and not cluster.is_kafkalite:
+            starts = {number: end or 0 for number, _, end in source.ranges}
+            bounds = topics.stable_bounds(source.topic, list(starts))
+            ranges = [Range(number, max(first, starts[number]), end) for number, (first, end) in bounds.items()]
+            self._scan(cluster, topics, source._replace(ranges=ranges))
 
         self._runs: deque[Fetched] = deque()
         for partition, latest in sorted(self._latest.items()):
@@ -451,6 +444,13 @@ class TableReader:
                 columns = Columns(*zip(*rows[start : start + MAX_RECORDS], strict=True))
                 self._runs.append(Fetched(source, partition, columns, -1, False))
         self._latest.clear()
+
+    def _scan(self, cluster: KafkaCluster, topics: Topics, source: Source) -> None:
+        open_reader = partial(KafkaReader, cluster, topics, follow=False)
+        reader = CatchUpReader(topics, open_reader([source]), [source], open_reader)
+        with suppress(StopIteration):
+            while True:
+                reader.take(self._add, None)
 
     def _add(self, fetched: Fetched) -> None:
         """Keep each record as the latest one of its key. A tombstone removes the key."""

@@ -17,7 +17,7 @@ from confluent_kafka.admin import (
 )
 
 from kafkalite import config
-from kafkalite.backend.protocols import KeyListPage
+from kafkalite.backend.protocols import KeyListPage, ReadBounds
 from kafkalite.backend.topic_state import TopicState, TopicStates
 from kafkalite.config import SETTINGS
 from kafkalite.errors import (
@@ -178,6 +178,17 @@ class KafkaTopics:
     def delete_key(self, topic: TopicState, key: bytes) -> int:
         raise unsupported("delete_key()", "append a tombstone to a compacted topic, or use a kafkalite store or server")
 
+    def read_bounds(
+        self, topics: Sequence[TopicState], partitions: Sequence[int] | None = None, is_committed: bool = True
+    ) -> ReadBounds:
+        """Ask for one topic after the other: each partition's leader answers at its own time anyway."""
+        look_up = self.stable_bounds if is_committed else self.bounds
+        by_topic = {
+            topic.name: look_up(topic, range(topic.partition_count) if partitions is None else partitions)
+            for topic in topics
+        }
+        return ReadBounds(by_topic, 0)
+
     def settled_bounds(self, topic: TopicState) -> list[tuple[int, int]] | None:
         raise unsupported("projection()", "use a consumer group, or keep the topic in a kafkalite store or server")
 
@@ -187,7 +198,10 @@ class KafkaTopics:
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         return {}  # Kafka does not tell, but it never compacts the active segment
 
-    def keys(self, topic: TopicState, prefix: bytes, start: bytes) -> KeyListPage:
+    def has_deletions(self, topic: TopicState, starts: Mapping[int, int], position: int) -> bool:
+        return any(log_start > starts[number] for number, (log_start, _) in self.bounds(topic, list(starts)).items())
+
+    def keys(self, topic: TopicState, prefix: bytes, start: bytes, ends: Sequence[int] = ()) -> KeyListPage:
         raise unsupported("keys()", "use topic.items(), or keep the topic in a kafkalite store or server")
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[tuple[bytes, bytes]]:

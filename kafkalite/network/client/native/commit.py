@@ -23,7 +23,7 @@ from itertools import takewhile
 from typing import Any, Final
 
 from kafkalite.backend.commit_limit import describe_store_limit
-from kafkalite.backend.operation import new_producer_id
+from kafkalite.backend.operation import Precondition, ScanExpectation, new_producer_id
 from kafkalite.backend.protocols import Commit, GroupOffsets, LetterCommit, MemberOffsets
 from kafkalite.errors import (
     ConfigError,
@@ -54,6 +54,7 @@ from kafkalite.network.protocol.apis.commit import (
     COMMIT,
     MAX_COMMITS,
     MAX_ITEMS,
+    NO_OFFSET,
     CommitCancellation,
     CommitData,
     CommitGroup,
@@ -346,17 +347,7 @@ class CommitWriter:
         groups = [_group(offsets) for offsets in commit.group_offsets]
         if commit.member_offsets is not None and commit.member_offsets.offsets:
             groups.append(_member_group(commit.member_offsets))
-        expectations = [
-            KeyExpectation(
-                name=topic.name,
-                topic_id=topic.topic_id,
-                log_id=log_id,
-                record_key=key,
-                offset=min(offset, MAX_OFFSET),
-                partition_count=partition_count,
-            )
-            for topic, log_id, key, offset, partition_count in commit.expectations
-        ]
+        expectations = list(map(_expectation, commit.expectations))
         cancellations = [
             CommitCancellation(name=topic.name, topic_id=topic.topic_id, schedule_id=schedule_id, missing_ok=missing_ok)
             for topic, schedule_id, missing_ok in commit.cancellations
@@ -495,6 +486,26 @@ def _refuse_deposed(link: BrokerLink, leader_epochs: Iterable[int]) -> None:
     """Raise `NotLeaderError` if an earlier attempt went to a later leader than this one."""
     if any(epoch > link.leader.epoch for epoch in leader_epochs):
         raise NotLeaderError(f"the broker at {link.address} is no longer the leader")
+
+
+def _expectation(expected: Precondition) -> KeyExpectation:
+    """Convert a precondition to the form of the Commit API."""
+    scan_start = NO_OFFSET
+    scan_position = 0
+    if isinstance(expected, ScanExpectation):
+        scan_start = expected.start
+        scan_position = expected.position
+
+    return KeyExpectation(
+        name=expected.topic.name,
+        topic_id=expected.topic.topic_id,
+        log_id=expected.log_id,
+        record_key=expected.key,
+        offset=min(expected.offset, MAX_OFFSET),
+        partition_count=expected.partition_count,
+        scan_start=scan_start,
+        scan_position=scan_position,
+    )
 
 
 def _group(sent: GroupOffsets) -> CommitGroup:

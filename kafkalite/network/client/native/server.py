@@ -5,9 +5,10 @@ A method of `Topics` or `Admin` that is not implemented here is sent to the serv
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from itertools import batched
 from typing import Any, Final
 
-from kafkalite.backend.protocols import Admin, KeyListPage, Topics
+from kafkalite.backend.protocols import Admin, KeyListPage, ReadBounds, Topics
 from kafkalite.backend.scheduled import Row, check_row
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import KafkaliteError, StorePermissionError
@@ -82,6 +83,28 @@ class ServerTopics:
         silence = MAX_CHANGE_SECONDS if settings.get("key_index") else None
         extensions.call(self._connection, Topics.alter, topic, settings, partitions, silence=silence)
 
+    def read_bounds(
+        self, topics: Sequence[TopicState], partitions: Sequence[int] | None = None, is_committed: bool = True
+    ) -> ReadBounds:
+        """Ask in one request, unless there are more than `MAX_ITEMS` topics."""
+        requested = partitions if partitions is not None and len(partitions) <= MAX_ITEMS else None
+        pages = [
+            extensions.call(self._connection, Topics.read_bounds, page, requested, is_committed)
+            for page in batched(topics, MAX_ITEMS, strict=False)
+        ]
+        found = {name: topic_bounds for page in pages for name, topic_bounds in page.by_topic.items()}
+
+        by_topic = {}
+        for topic in topics:
+            topic_bounds = found.get(topic.name, {})
+            if partitions is None and len(topic_bounds) != topic.partition_count:
+                self.current(topic)
+            numbers = range(len(topic_bounds)) if partitions is None else partitions
+            with extensions.validating(self._connection):
+                require("partitions", partitions is not None or 0 < len(numbers) <= topic.partition_count)
+                by_topic[topic.name] = {number: topic_bounds[number] for number in numbers}
+        return ReadBounds(by_topic, min((page.position for page in pages), default=0))
+
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         ends: dict[int, int] = {}
         partitions = list(starts.items())
@@ -90,11 +113,17 @@ class ServerTopics:
             ends |= extensions.call(self._connection, Topics.replacement_ends, topic, page)
         return ends
 
-    def keys(self, topic: TopicState, prefix: bytes, start: bytes) -> KeyListPage:
-        page = extensions.call(self._connection, Topics.keys, topic, prefix, start)
+    def has_deletions(self, topic: TopicState, starts: Mapping[int, int], position: int) -> bool:
+        pages = map(dict, batched(starts.items(), MAX_ITEMS, strict=False))
+        return any(extensions.call(self._connection, Topics.has_deletions, topic, page, position) for page in pages)
+
+    def keys(self, topic: TopicState, prefix: bytes, start: bytes, ends: Sequence[int] = ()) -> KeyListPage:
+        # A request has room for the ends of `MAX_ITEMS` partitions. Any others are listed as they are now.
+        page = extensions.call(self._connection, Topics.keys, topic, prefix, start, ends[:MAX_ITEMS])
         with extensions.validating(self._connection):
             require("order of the pages of keys", page.next_start is None or page.next_start > start)
             require("end offsets", bool(start or page.ends))
+            require("log start offsets", len(page.starts) == len(page.ends))
         return page
 
     def scheduled(self, topic: TopicState, after: bytes) -> Sequence[Row]:

@@ -67,6 +67,7 @@ class KeyExpectation(Struct):
 
     With a null key, it is the log's end offset.
     Unless `partition_count` is 0, the topic must still have that many partitions.
+    With a null key and a `scan_start`, no record from that offset on may have been deleted since `scan_position`.
     """
 
     name: String
@@ -75,6 +76,8 @@ class KeyExpectation(Struct):
     record_key: Bytes | None
     offset: Int64
     partition_count: Int32 = 0
+    scan_start: Int64 = field(default=NO_OFFSET, tag=0)
+    scan_position: Int64 = field(default=0, tag=1)
 
 
 class CommitOffset(Struct):

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from kafkalite import config
 from kafkalite.api.topic import Topic
-from kafkalite.backend.protocols import AccessPolicy, Admin, RemoteAccess, Topics
+from kafkalite.backend.protocols import AccessPolicy, Admin, ReadBounds, RemoteAccess, Topics
 from kafkalite.backend.scheduled import SUFFIX
 from kafkalite.backend.topic_state import TopicState, check_name, with_strict_keys
 from kafkalite.config import KIB
@@ -20,7 +20,7 @@ from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key
 from kafkalite.local.groups.admin import list_groups
 from kafkalite.local.read import key_list
-from kafkalite.local.read.log_reader import replacement_ends, settled_bounds, start_of_last
+from kafkalite.local.read.log_reader import has_deletions, read_bounds, replacement_ends, settled_bounds, start_of_last
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
 from kafkalite.network.protocol.extension import ErrorDetails
@@ -87,15 +87,22 @@ def _run(method: Method | None, request: AdminRequest, call: Call) -> bytes:
     sent = signature.decode_arguments(request.arguments)
     method.authorize(call, *sent)
 
-    arguments = [
-        identified_topic(call, *argument) if isinstance(argument, TopicReference) else argument for argument in sent
-    ]
+    arguments = [_resolved(call, argument) for argument in sent]
     result = method.handler(call, *arguments)
     if signature.changes_topic:
         result = call.broker.engine.current(arguments[0])
     if isinstance(result, TopicState):
         result = _described(call, result)
     return signature.encode_result(result)
+
+
+def _resolved(call: Call, argument: Any) -> Any:
+    """Replace the references to topics in an argument by their states."""
+    if isinstance(argument, TopicReference):
+        return identified_topic(call, *argument)
+    if isinstance(argument, list):
+        return [_resolved(call, item) for item in argument]
+    return argument
 
 
 def _described(call: Call, topic: TopicState) -> TopicDescription:
@@ -214,6 +221,18 @@ def _delete_records(call: Call, topic: TopicState, before: Mapping[int, int]) ->
     _public(call, topic).delete_records(before)
 
 
+def _read_bounds(
+    call: Call, topics: Sequence[TopicState], partitions: Sequence[int] | None, is_committed: bool
+) -> ReadBounds:
+    """Look up each partition once, so that repeating a topic or a partition cannot multiply the work."""
+    if not topics:
+        return ReadBounds({}, 0)  # A client that may describe no topic must not learn how much the store has written.
+
+    distinct_topics = {topic.name: topic for topic in topics}
+    distinct_partitions = None if partitions is None else list(dict.fromkeys(partitions))
+    return read_bounds(call.broker.engine, list(distinct_topics.values()), distinct_partitions, is_committed)
+
+
 def _scheduled(call: Call, topic: TopicState, after: bytes) -> list[tuple[bytes, bytes]]:
     """Return the next page of a topic's scheduled records, after the row key `after`."""
     queue = delayed.queue_of(topic)
@@ -303,14 +322,17 @@ _ROWS: Final = (
     Method(Topics.delete_records, _needs("DELETE", "TOPIC"), MAINTENANCE, _delete_records),
     Method(Topics.delete_key, _needs("DELETE", "TOPIC"), MAINTENANCE,
            handler=lambda call, topic, key: delete_key(call.broker.engine, topic, key, call.charge)),
+    Method(Topics.read_bounds, _needs("DESCRIBE", "TOPIC"), READS, _read_bounds),
     Method(Topics.settled_bounds, _needs("DESCRIBE", "TOPIC"), READS,
            handler=lambda call, topic: settled_bounds(call.broker.engine, topic)),
     Method(Topics.start_of_last, _needs("READ", "TOPIC"), READS,
            handler=lambda call, *arguments: start_of_last(call.broker.engine, *arguments)),
     Method(Topics.replacement_ends, _needs("DESCRIBE", "TOPIC"), READS,
            handler=lambda call, topic, starts: replacement_ends(call.broker.engine, topic, starts)),
+    Method(Topics.has_deletions, _needs("READ", "TOPIC"), READS,
+           handler=lambda call, *arguments: has_deletions(call.broker.engine, *arguments)),
     Method(Topics.keys, _needs("READ", "TOPIC"), READS,
-           handler=lambda call, topic, prefix, start: key_list.page(call.broker.engine, topic, prefix, start)),
+           handler=lambda call, *arguments: key_list.page(call.broker.engine, *arguments)),
     Method(Topics.scheduled, _needs("READ", "TOPIC"), READS, _scheduled),
     Method(Topics.scheduled_count, _needs("DESCRIBE", "TOPIC"), SCANS,
            handler=lambda call, topic: delayed.count(call.broker.engine, topic)),

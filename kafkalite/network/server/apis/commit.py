@@ -14,7 +14,7 @@ from functools import cache, partial
 
 from kafkalite.backend.encoder import missing_key, too_large
 from kafkalite.backend.offsets import check_offset_values
-from kafkalite.backend.operation import Append, Cancellation, Expectation
+from kafkalite.backend.operation import Append, Cancellation, Expectation, Precondition, ScanExpectation
 from kafkalite.backend.scheduled import ID_SIZE, MAX_DUE_MS, SUFFIX, due_of_id
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import (
@@ -48,6 +48,7 @@ from kafkalite.network.protocol.apis.commit import (
     CommitRequest,
     CommitResponse,
     CommitResult,
+    KeyExpectation,
     Status,
 )
 from kafkalite.network.protocol.extension import ErrorDetails
@@ -205,16 +206,19 @@ def _prepare(pending: PendingCommit, call: Call, find: FindTopic, budget: Budget
             pending.error = error
 
 
+def _precondition(topic: TopicState, sent: KeyExpectation) -> Precondition:
+    if sent.record_key is None and sent.scan_start != NO_OFFSET:
+        return ScanExpectation(
+            topic, sent.log_id, sent.offset, sent.partition_count, sent.scan_start, sent.scan_position
+        )
+    return Expectation(topic, sent.log_id, sent.record_key, sent.offset, sent.partition_count)
+
+
 def _resolve(pending: PendingCommit, call: Call, find: FindTopic) -> None:
     """Authorize the client, look up the topics, and refuse what no attempt could have stored."""
     data = pending.data
     topics = [find(batch.name, batch.topic_id, "WRITE") for batch in data.batches]
-    pending.expectations = [
-        Expectation(
-            find(sent.name, sent.topic_id, "READ"), sent.log_id, sent.record_key, sent.offset, sent.partition_count
-        )
-        for sent in data.expectations
-    ]
+    pending.expectations = [_precondition(find(sent.name, sent.topic_id, "READ"), sent) for sent in data.expectations]
     pending.cancellations = [
         Cancellation(find(sent.name, sent.topic_id, "WRITE"), sent.schedule_id, sent.missing_ok)
         for sent in data.cancellations

@@ -2,10 +2,12 @@
 
 import json
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import kafkalite
+from kafkalite.cli.commands import consume
 from kafkalite.system import clock
 from tests.unit.cli.conftest import Run
 from tests.unit.local.read.waiting import on_wait
@@ -84,6 +86,31 @@ def test_several_topics_come_in_turn_each_once(run: Run, orders: Path) -> None:
     result = run("consume", "-s", orders, "other", "orders", "other", "-f", "%t:%v ")
     assert result.stdout.split()[0] == "other:x"
     assert len(result.stdout.split()) == 6
+
+
+@pytest.mark.parametrize("options", [(), ("--reverse",)])
+def test_several_topics_end_after_the_same_commit(
+    run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...]
+) -> None:
+    render = consume._render
+
+    with kafkalite.connect(path) as store:
+        topics = [store.topic("debits"), store.topic("credits")]
+
+        def transfer() -> None:
+            with store.transaction() as tx:
+                for topic in topics:
+                    tx.send(topic, b"")
+
+        def render_and_transfer(*arguments: Any) -> bytes:
+            transfer()
+            return render(*arguments)
+
+        transfer()
+        monkeypatch.setattr(consume, "_render", render_and_transfer)
+        result = run("consume", "-s", path, "debits", "credits", "-f", "%t ", *options)
+
+    assert sorted(result.stdout.split()) == ["credits", "debits"]
 
 
 def test_bytes_are_printed_unchanged(run: Run, path: Path) -> None:

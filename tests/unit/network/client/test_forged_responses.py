@@ -61,6 +61,7 @@ def use(store: kafkalite.Store) -> None:
     list(topic.keys())
     list(topic.scheduled())
     topic.end_offsets()
+    topic.beginning_offsets()
     with store.share_group("g", topic) as group:
         next(iter(group))
 
@@ -72,8 +73,11 @@ def use(store: kafkalite.Store) -> None:
         ("Topics.get", description([[16]])),
         ("Topics.get", description([])),
         ("Topics.get", description([[16, 1]], retention_ms=[])),
-        ("Topics.keys", {"result": msgpack.packb([[], b"the same page again", b"", [1]])}),
+        ("Topics.keys", {"result": msgpack.packb([[], b"the same page again", b"", [1], [0]])}),
         ("Topics.keys", {"result": msgpack.packb([[], None, b"", []])}),
+        ("Topics.keys", {"result": msgpack.packb([[], None, b"", [1], []])}),
+        ("Topics.read_bounds", {"result": msgpack.packb([{}, 0])}),
+        ("Topics.read_bounds", {"result": msgpack.packb([{"t": {1: [0, 1]}}, 0])}),
         ("Topics.scheduled", scheduled(1)),
         ("Topics.scheduled", scheduled(0, 0, None, b"the same page again", [], bytes(16))),
         ("LookupRequest", {"partition_count": 2}),

@@ -321,12 +321,16 @@ def test_key_histories_match_after_merging_deleting_and_a_failover(copies: list[
             expected += [
                 (topic.append(b"v", key=key).offset, key) for key in itertools.islice(itertools.cycle(keys), count)
             ]
+        position = leader._backend.topics.read_bounds([]).position
         assert topic.delete_key(gone) == sum(key == gone for _, key in expected)
         expected = [entry for entry in expected if entry[1] != gone]
         for store in copies:
             assert [(record.offset, record.key) for record in store.topic("keyed").read()] == expected
             by_key = [(record.offset, key) for key in keys for record in store.topic("keyed").read(key=key)]
             assert sorted(by_key) == expected
+            topics = store._backend.topics
+            assert topics.has_deletions(topics.get("keyed"), {0: 0}, position)
+            assert not topics.has_deletions(topics.get("keyed"), {0: 0}, topics.read_bounds([]).position)
             assert store.check().ok
 
 

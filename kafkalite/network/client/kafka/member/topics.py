@@ -27,8 +27,8 @@ class SubscribedTopics:
         self.catalog = catalog
         self.subscription = client.config.subscription
         self.reset_policy = client.config.settings["auto_offset_reset"]
-        is_read_committed = client.config.settings["isolation_level"] == "read_committed"
-        self._look_up_bounds = catalog.stable_bounds if is_read_committed else catalog.bounds
+        self._is_committed = client.config.settings["isolation_level"] == "read_committed"
+        self._look_up_bounds = catalog.stable_bounds if self._is_committed else catalog.bounds
 
         self.names: tuple[str, ...] = ()
         """The topics that the subscription selected at the last `refresh`."""
@@ -120,11 +120,8 @@ class SubscribedTopics:
     def end_offsets(self, topics: Collection[TopicState]) -> dict[PartitionKey, int]:
         """Return the end of each partition according to `isolation_level`, and set `end_ids`."""
         self.end_ids = {topic.name: topic.topic_id for topic in topics}
-        return {
-            (topic.name, number): end
-            for topic in topics
-            for number, (_, end) in self._look_up_bounds(topic, range(topic.partition_count)).items()
-        }
+        by_topic = self.catalog.read_bounds(list(topics), None, self._is_committed).by_topic
+        return {(name, number): end for name, bounds in by_topic.items() for number, (_, end) in bounds.items()}
 
     # Replaced topics
 
