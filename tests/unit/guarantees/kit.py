@@ -13,9 +13,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import kafkalite
 from kafkalite import Store, StoreFullError, TopicPartition, TransactionStateError
+from kafkalite.system import clock
 from tests.kit.awaiting import Awaiting
+from tests.kit.manual_clock import ManualClock
 
 HOUR_MS = 3_600_000
 MAX_STORE_BYTES = 8 << 20
@@ -36,12 +40,17 @@ def values(records: Iterable[Any]) -> list[Any]:
     return [record.value for record in records]
 
 
-def fill(topic: Any, sizes: Iterable[int] = (400_000, 20_000, 1_000, 1)) -> None:
+def fill(topic: Any, sizes: Iterable[int] = (100_000, 2_000, 1)) -> None:
     """Append values of these sizes to a topic of bytes, until the store refuses each size."""
     for size in sizes:
         with suppress(StoreFullError):
             while True:
                 topic.append(os.urandom(size))
+
+
+def hurry(monkeypatch: pytest.MonkeyPatch, manual_clock: ManualClock, seconds: float) -> None:
+    """Let this much time pass between two attempts to commit. In a full store, each takes 50 ms of real time."""
+    monkeypatch.setattr(clock, "sleep", lambda _: manual_clock.jump(seconds))
 
 
 def stored_ends(owner: Store, *names: str) -> dict[tuple[str, int], int]:
@@ -75,12 +84,12 @@ class Site:
     @cached_property
     def lingering(self) -> Any:
         """A producer whose records are stored only if a call forces them."""
-        return self.store.producer(linger_ms=HOUR_MS)
+        return self.store.producer(linger_ms=HOUR_MS, delivery_timeout_ms=HOUR_MS)
 
     @cached_property
     def sensor(self) -> Any:
         """Like `lingering`, but its records are no group's output."""
-        return self.store.producer(linger_ms=HOUR_MS, holds_progress=False)
+        return self.store.producer(linger_ms=HOUR_MS, delivery_timeout_ms=HOUR_MS, holds_progress=False)
 
     @contextmanager
     def scene(self, *, is_empty: bool = False) -> Iterator["Scene"]:

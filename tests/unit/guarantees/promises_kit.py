@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from kafkalite import KafkaliteError, OffsetConflictError
+from kafkalite import KafkaliteError, OffsetConflictError, StoreFullError
 from tests.kit.table import check_each
-from tests.unit.guarantees.kit import KEY, OTHER_KEY, VALUE, Scene, Site, fill
+from tests.unit.guarantees.kit import KEY, OTHER_KEY, VALUE, Scene, Site
 from tests.unit.guarantees.one_task_kit import send_later
 from tests.unit.guarantees.table_kit import CLASS_NAMES, PACKAGES, ROWS, Outcome, Records, Row
 
@@ -141,7 +141,6 @@ def try_in_a_full_store(site: Site, rows: list[Row], *, is_behind_sends: bool) -
 
     def trial(_site: Site, row: Row) -> None:
         scene = scenes[row.title]
-        fill(site.owner.topic("filler"), [1])  # An earlier row may have freed some space.
         stuck = Records.ALL if is_behind_sends else ~row.rule.stores
         deliveries.extend(send(scene, producer, stuck).values())
 
@@ -160,6 +159,10 @@ def try_in_a_full_store(site: Site, rows: list[Row], *, is_behind_sends: bool) -
         stack.callback(producer.flush)
         with site.full():
             try_rows(site, rows, trial)
+
+            # Otherwise a row has freed space, and the later ones have shown nothing.
+            with pytest.raises(StoreFullError):
+                site.owner.topic("filler").append(b"x")
 
     # No send is lost: each is stored once there is space.
     for wait in deliveries:

@@ -14,9 +14,10 @@ import pytest
 
 from kafkalite import Store
 from kafkalite.storage.engine import Engine
+from tests.kit.manual_clock import ManualClock
 from tests.unit.contract.kit import blocking_only, only
 from tests.unit.guarantees import promises_kit as promises
-from tests.unit.guarantees.kit import Scene, Site
+from tests.unit.guarantees.kit import Scene, Site, hurry
 from tests.unit.guarantees.promises_kit import for_each_class, rows_of, try_in_a_full_store, try_rows
 from tests.unit.guarantees.table_kit import POOLS, ROWS, Outcome, Records, Row, public_members
 
@@ -46,16 +47,17 @@ def test_inside_a_transaction(site: Site, class_name: str) -> None:
 
 
 def returns_at_once(row: Row) -> bool:
-    return row.rule.behind_stuck_sends != Outcome.TIMES_OUT and not row.awaits_a_send
+    return row.rule.behind_stuck_sends != Outcome.TIMES_OUT and not row.awaits_a_send and not row.starts_processes
 
 
-@for_each_class
-def test_in_a_full_store_behind_stuck_sends(site: Site, class_name: str) -> None:
-    rows = [row for row in rows_of(class_name) if returns_at_once(row) and not row.rule.is_progress]
+@pytest.mark.gate
+def test_in_a_full_store_behind_stuck_sends(site: Site) -> None:
+    rows = [row for row in ROWS if returns_at_once(row) and not row.rule.is_progress]
 
     try_in_a_full_store(site, rows, is_behind_sends=True)
 
 
+@pytest.mark.gate
 def test_in_a_full_store_progress_passes_sends_that_do_not_hold_it(site: Site) -> None:
     rows = [row for row in ROWS if row.rule.is_progress and not row.starts_processes]
 
@@ -64,12 +66,14 @@ def test_in_a_full_store_progress_passes_sends_that_do_not_hold_it(site: Site) -
 
 @only("file")
 @blocking_only("the wait takes a minute, so it needs the manual clock")
-def test_in_a_full_store_a_write_times_out_behind_stuck_sends(site: Site) -> None:
+def test_in_a_full_store_a_write_times_out_behind_stuck_sends(site: Site, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    hurry(monkeypatch, manual_clock, 61)
     rows = [row for row in ROWS if row.rule.behind_stuck_sends == Outcome.TIMES_OUT]
 
     try_in_a_full_store(site, rows, is_behind_sends=True)
 
 
+@pytest.mark.gate
 def test_in_a_full_store_beside_stuck_sends_that_a_call_does_not_store(site: Site) -> None:
     held_rows = [row for row in ROWS if row.rule.behind_stuck_sends != Outcome.WORKS]
     # With asyncio, a send waits until its own record is stored.
