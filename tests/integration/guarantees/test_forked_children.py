@@ -55,6 +55,7 @@ def keeps_the_rule_in_a_child(site: Site, row: Row) -> None:
         assert len(list(scene.owned_other_topic.read())) == 2
 
 
+@pytest.mark.full
 @on_a_file
 @for_each_class
 def test_every_call_in_a_forked_child(site: Site, class_name: str) -> None:

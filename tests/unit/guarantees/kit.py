@@ -126,6 +126,8 @@ class Scene:
         self.path = site.directory / f"{self.name}.klite"
         """Where a call may write a file."""
         self.partition = TopicPartition(self.name, 0)
+        self.timeout = 30.0
+        """How long a group may wait for a record."""
 
         self.owned_topic = site.owner.topic(self.name, partitions=2, key_index=True, **TYPES)
         self.owned_other_topic = site.owner.topic(self.other_name, partitions=2, **TYPES)

@@ -141,6 +141,7 @@ def try_in_a_full_store(site: Site, rows: list[Row], *, is_behind_sends: bool) -
 
     def trial(_site: Site, row: Row) -> None:
         scene = scenes[row.title]
+        scene.timeout = 0.01  # No record will come.
         stuck = Records.ALL if is_behind_sends else ~row.rule.stores
         deliveries.extend(send(scene, producer, stuck).values())
 

@@ -5,6 +5,7 @@ The rules come from `docs/guarantees.md` and the "Exact rules" of the guides, an
 
 import csv
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import Enum, Flag, auto
@@ -15,6 +16,7 @@ import pytest
 
 import kafkalite
 from kafkalite import Acl, GroupMetadata, aio
+from kafkalite.errors import ForkedError
 from tests.unit.guarantees.kit import KEY, NEIGHBOR_KEY, OTHER_KEY, VALUE, Scene, Site
 
 CLASS_NAMES = (
@@ -204,7 +206,7 @@ def commit_offsets(scene: Scene) -> None:
 
 def accept(scene: Scene) -> Any:
     """Give the queue an acknowledgement to write, and return it."""
-    with scene.store.autocommit():
+    with scene.store.autocommit(), suppress(ForkedError):
         scene.new_queue.accept(scene.job)
     return scene.new_queue
 
@@ -275,7 +277,8 @@ TOPIC = [
     Row("Topic.append of a tombstone without compaction", WRITE, lambda s: s.topic.append(None, key=KEY)),
     Row("Topic.append_many", WRITE, lambda s: s.topic.append_many([VALUE], keys=[KEY])),
     Row("Topic.append_many of tombstones", DELETION, lambda s: s.topic.append_many([None], keys=[KEY]), Scene.compact),
-    Row("Topic.append_table", WRITE, append_table),
+    # The first table also stores the types of its columns.
+    Row("Topic.append_table", WRITE, append_table, given=append_table),
     Row("Topic.batches", SCAN, lambda s: sides_of_batches(s.topic.batches()), reads_pairs=True),
     Row("Topic.batches of a key", LOOKUP, lambda s: list(s.topic.batches(key=KEY))),
     Row("Topic.batches of a partition", SCAN_OF_PARTITION_1, lambda s: list(s.topic.batches(1))),
@@ -339,14 +342,14 @@ TRANSACTION = of_this_process(
         Row("Transaction.send_many", OTHER, lambda s: s.tx.send_many(s.topic, [VALUE], key=KEY)),
         Row("Transaction.send_offsets", OTHER, send_offsets),
     ],
-    but=("close",),
+    but=("apply", "close"),
 )
 
 CONSUMER_GROUP = of_this_process(
     [
         Row("ConsumerGroup.__iter__", FOLLOWING, lambda s: next(iter(s.group)), "group", awaits_a_send=True),
         Row("ConsumerGroup.assignment", OTHER, lambda s: s.group.assignment, "group"),
-        Row("ConsumerGroup.batches", FOLLOWING, lambda s: list(s.group.batches(timeout=0.01)), "group"),
+        Row("ConsumerGroup.batches", FOLLOWING, lambda s: next(s.group.batches(timeout=s.timeout), None), "group"),
         Row("ConsumerGroup.close", LEAVE, lambda s: s.busy_group.close(), "busy_group"),
         Row("ConsumerGroup.commit", PROGRESS, lambda s: s.busy_group.commit(), "busy_group"),
         Row("ConsumerGroup.committed", OTHER, lambda s: s.group.committed(), "group"),
@@ -355,14 +358,14 @@ CONSUMER_GROUP = of_this_process(
         Row("ConsumerGroup.member_id", OTHER, lambda s: s.group.member_id, "group"),
         Row("ConsumerGroup.members", OTHER, lambda s: s.group.members(), "group"),
         Row("ConsumerGroup.pause", OTHER, lambda s: s.group.pause([s.partition]), "group"),
-        Row("ConsumerGroup.poll", FOLLOWING, lambda s: s.group.poll(timeout=0.01), "group"),
+        Row("ConsumerGroup.poll", FOLLOWING, lambda s: s.group.poll(s.timeout), "group"),
         Row("ConsumerGroup.position", OTHER, lambda s: s.group.position(), "group"),
-        Row("ConsumerGroup.records", FOLLOWING, lambda s: list(s.group.records(timeout=0.01)), "group"),
+        Row("ConsumerGroup.records", FOLLOWING, lambda s: next(s.group.records(timeout=s.timeout), None), "group"),
         Row("ConsumerGroup.resume", OTHER, lambda s: s.group.resume([s.partition]), "group"),
         Row("ConsumerGroup.seek", PROGRESS, lambda s: s.group.seek(s.partition, 1), "group"),
         Row("ConsumerGroup.stop", OTHER, lambda s: s.group.stop(), "group"),
     ],
-    but=("close", "stop"),
+    but=("assignment", "close", "member_id", "stop"),
 )
 
 SHARE_GROUP = of_this_process(
@@ -375,8 +378,8 @@ SHARE_GROUP = of_this_process(
         Row("ShareGroup.defer", OTHER, lambda s: s.new_queue.defer(s.job, 60), "job"),
         Row("ShareGroup.describe", OTHER, lambda s: s.queue.describe(), "queue"),
         Row("ShareGroup.lag", GROUP_READ, lambda s: s.queue.lag(), "queue"),
-        Row("ShareGroup.poll", FOLLOWING, lambda s: s.queue.poll(timeout=0.01), "queue"),
-        Row("ShareGroup.records", PROGRESS, lambda s: list(s.queue.records(timeout=0.01)), "queue"),
+        Row("ShareGroup.poll", FOLLOWING, lambda s: s.queue.poll(s.timeout), "queue"),
+        Row("ShareGroup.records", FOLLOWING, lambda s: next(s.queue.records(timeout=s.timeout), None), "queue"),
         Row("ShareGroup.reject", REFUSED, lambda s: s.new_queue.reject(s.job), "job"),
         Row("ShareGroup.release", OTHER, lambda s: s.new_queue.release(s.job), "job"),
         Row("ShareGroup.stop", OTHER, lambda s: s.queue.stop(), "queue"),

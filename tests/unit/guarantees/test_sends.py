@@ -200,12 +200,12 @@ def test_a_send_that_does_not_hold_progress_fails_without_stopping_a_group(site:
 def test_a_group_that_is_held_back_in_a_full_store_names_the_option(
     site: Site, kind: str, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hurry(monkeypatch, manual_clock, 2)
+    hurry(monkeypatch, manual_clock, 1)
     readings = site.store.topic("readings")
     readings.append_many([b"old"] * 40)
 
     def upload_one_per_second(group: Any) -> None:
-        for _ in group.records(max_records=40, timeout=1):
+        for _ in group.records(max_records=1, timeout=1):
             manual_clock.jump(1)
 
     with getattr(site.store, kind)("uploader", readings) as group, site.full():

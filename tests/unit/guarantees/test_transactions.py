@@ -28,7 +28,7 @@ class InsufficientFundsError(Exception):
 
 
 def rows_with(site: Site, rule: object) -> list[Row]:
-    return [row for row in ROWS if row.rule == rule and row.class_name != "Transaction" and row.applies_to(site)]
+    return [row for row in ROWS if row.rule is rule and row.class_name != "Transaction" and row.applies_to(site)]
 
 
 def read_and_raise(scene: Scene, read: Callable[[Scene], object], changes: Records, error: BaseException) -> None:
@@ -133,7 +133,7 @@ def test_tasks_and_their_threads_may_use_the_transaction(target: str) -> None:
                 async def send(number: int) -> None:
                     await tx.send(numbers, number)
 
-                await asyncio.gather(send(0), send(1), tx.apply(lambda blocking: blocking.send("numbers", b"2")))
+                await asyncio.gather(send(0), send(1), tx.apply(lambda blocking: blocking.send("numbers", (2).to_bytes(8))))
 
             return [record.value async for record in numbers.read()]
 
