@@ -116,9 +116,11 @@ def test_it_recovers_with_a_mirror(site: Site, tmp_path: Path) -> None:
 def test_it_recovers_with_a_group(site: Site, kind: str) -> None:
     uploaded: list[int] = []
 
-    with full_gateway(site, "uploader", holds_progress=False) as gateway:
-        with getattr(site.store, kind)("uploader", gateway.readings) as group:
-            gateway.repeat_until_recovered(lambda: uploaded.extend(record.offset for record in group.poll(0.1)))
+    with (
+        full_gateway(site, "uploader", holds_progress=False) as gateway,
+        getattr(site.store, kind)("uploader", gateway.readings) as group,
+    ):
+        gateway.repeat_until_recovered(lambda: uploaded.extend(record.offset for record in group.poll(0.1)))
 
     assert uploaded
     assert sorted(uploaded) == list(range(len(uploaded)))
@@ -127,15 +129,14 @@ def test_it_recovers_with_a_group(site: Site, kind: str) -> None:
 @pytest.mark.full
 @both_kinds
 def test_without_the_option_a_group_names_it(site: Site, kind: str) -> None:
-    def upload(group: Any) -> None:
-        for _ in group.records(timeout=40):
-            pass
+    def upload(readings: Any) -> None:
+        with getattr(site.store, kind)("uploader", readings) as group:
+            list(group.records(timeout=40))
 
     with full_gateway(site, "uploader") as gateway:
         start = time.monotonic()
         with pytest.raises(StoreFullError, match="holds_progress"):
-            with getattr(site.store, kind)("uploader", gateway.readings) as group:
-                upload(group)
+            upload(gateway.readings)
 
         assert time.monotonic() - start > PATIENCE_S
         assert not gateway.has_recovered()

@@ -12,7 +12,7 @@ LINGER_MS = 300
 """Long enough for most kills to find output in the buffer."""
 
 
-def copy(path: str, kind: str, api: str, has_sensor: bool) -> None:  # noqa: FBT001  (the arguments come as JSON)
+def copy(path: str, kind: str, api: str, has_sensor: bool) -> None:
     """Copy the topic `in` to `out`, and print each value that the loop has finished."""
     with kafkalite.connect(path) as store, store.producer(linger_ms=LINGER_MS) as producer:
         output = store.topic("out", value=int)

@@ -449,7 +449,7 @@ PACKAGES = {"QueryResult.df": "pandas", "QueryResult.pl": "polars"}
 
 def public_members() -> set[str]:
     """Return `Class.member` for each public method and property of either API."""
-    members = set()
+    members = set[str]()
     for api in (kafkalite, aio):
         for class_name in CLASS_NAMES:
             names = dir(getattr(api, class_name, None))

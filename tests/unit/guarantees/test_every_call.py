@@ -66,7 +66,9 @@ def test_in_a_full_store_progress_passes_sends_that_do_not_hold_it(site: Site) -
 
 @only("file")
 @blocking_only("the wait takes a minute, so it needs the manual clock")
-def test_in_a_full_store_a_write_times_out_behind_stuck_sends(site: Site, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_in_a_full_store_a_write_times_out_behind_stuck_sends(
+    site: Site, manual_clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hurry(monkeypatch, manual_clock, 61)
     rows = [row for row in ROWS if row.rule.behind_stuck_sends == Outcome.TIMES_OUT]
 

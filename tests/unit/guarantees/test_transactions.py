@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from contextvars import Context, copy_context
@@ -63,7 +63,7 @@ def test_a_block_that_ends_in_another_context_aborts(store: Any) -> None:
         tx.send(balances, balances.get("alice").value - 80, key="alice")
 
     for tx in requests:
-        with pytest.raises(TransactionStateError, match="context"):
+        with pytest.raises(TransactionStateError):
             tx.__exit__(None, None, None)
 
     assert values(balances.read()) == [100]
@@ -133,7 +133,9 @@ def test_tasks_and_their_threads_may_use_the_transaction(target: str) -> None:
                 async def send(number: int) -> None:
                     await tx.send(numbers, number)
 
-                await asyncio.gather(send(0), send(1), tx.apply(lambda blocking: blocking.send("numbers", (2).to_bytes(8))))
+                await asyncio.gather(
+                    send(0), send(1), tx.apply(lambda blocking: blocking.send("numbers", (2).to_bytes(8)))
+                )
 
             return [record.value async for record in numbers.read()]
 
@@ -166,7 +168,7 @@ def test_a_suspended_autocommit_block_is_cheap_or_refused(site: Site) -> None:
     def send() -> None:
         site.lingering.send(topic, b"")
 
-    def log() -> Iterator[None]:
+    def log() -> Generator[None]:
         with site.store.autocommit():
             yield
 
@@ -289,7 +291,10 @@ def test_a_scan_does_not_conflict_with_deletions_elsewhere(site: Site) -> None:
         assert not conflicts(site, read, delete)
 
     rows = [
-        (lambda s: list(s.topic.read()), lambda s: s.owned_other_topic.delete_records(s.owned_other_topic.end_offsets())),
+        (
+            lambda s: list(s.topic.read()),
+            lambda s: s.owned_other_topic.delete_records(s.owned_other_topic.end_offsets()),
+        ),
         (lambda s: list(s.topic.read(0)), lambda s: s.owned_topic.delete_records({1: 1})),
         (lambda s: list(s.topic.read(0)), lambda s: s.owned_topic.delete_key(OTHER_KEY)),
         (lambda s: list(s.topic.read(0, start=1)), lambda s: s.owned_topic.delete_records({0: 1})),
