@@ -123,6 +123,6 @@ def test_the_dashboard_the_alerts_and_the_page_name_what_is_exported(registry: C
     assert set(NAME.findall(" ".join(shown))) <= exported
     assert set(NAME.findall(DASHBOARD.read_text())) <= exported
     assert set(NAME.findall((ROOT / "examples" / "prometheus" / "alerts.yml").read_text())) <= exported
-    page = (ROOT / "docs" / "how-to" / "monitoring.md").read_text().partition("\n## Metrics\n")[2]
+    page = (ROOT / "docs" / "reference" / "monitoring.md").read_text().partition("\n## Metrics\n")[2]
     assert set(NAME.findall(page)) - exported == {"kafka_log_logflushstats_logflushrateandtimems"}
     assert set(NAME.findall(page)) >= {*FAMILIES, *broker_metrics.FAMILIES}
