@@ -25,6 +25,7 @@ from tests.benchmarks import (
     summary,
 )
 from tests.benchmarks.wide import __main__ as wide
+from tests.benchmarks.wide import excerpt, inputs
 from tests.benchmarks.wide import rows as wide_rows
 
 PAGE = Path(__file__).parents[2] / "docs" / "benchmarks.md"
@@ -59,6 +60,33 @@ def test_a_wrong_answer_fails_a_row_of_wide(tmp_path: Path, monkeypatch: pytest.
 
     with pytest.raises(RuntimeError, match="lossy answers 9"):
         wide_rows.measure(row)
+
+
+def test_every_row_of_wide_has_a_title_of_its_own() -> None:
+    rows = wide.all_rows()
+
+    titles = {excerpt.title_of(row.name, row.data) for row in rows}
+
+    assert {row.name for row in rows} == excerpt.TITLES.keys()
+    assert len(titles) == len(rows)
+
+
+def test_the_excerpt_of_wide_has_the_worst_kinds_of_work_and_the_median(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(excerpt, "SHOWN_ROWS", 2)
+    ratios = [("read", 0.5), ("check", 9), ("check", 8), ("keys", 3), ("backup", 2), ("mirror", 4)]
+    data = inputs.Data(1000, "wide", partitions=64, indexed=True)
+    measurements = [
+        (wide_rows.Row(name, "sqlite3", data, lambda _: None), wide_rows.Result(ratio / 1000, 0.001, 0))
+        for name, ratio in ratios
+    ]
+    outcome = excerpt.Excerpt(measurements, "a note")
+
+    _, *lines = outcome.table()
+
+    assert [line[-1] for line in lines] == ["", "9.00", "4.00", "", "4.00", "3.00"]
+    assert lines[1][0] == "Check a store of 1,000 records (100 fields, 64 partitions, key index)"
+    assert lines[1][1:4] == ["9.00 ms", "SQLite", "1.00 ms"]
+    assert "all 6 rows. Their median ratio is 3.50, and 1 of them" in outcome.notes()[0]
 
 
 @pytest.mark.usefixtures("markdown_output")

@@ -14,6 +14,7 @@ from typing import Final
 
 from tests.benchmarks import report, wide
 from tests.benchmarks.wide import inputs
+from tests.benchmarks.wide.excerpt import Excerpt
 from tests.benchmarks.wide.rows import ROWS, Result, Row, measure
 
 MARK: Final = "<!-- wide: `python -m tests.benchmarks.wide --markdown` writes what follows -->"
@@ -54,7 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=wide.__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="ROW", help="a name that ends in - selects a family, as in cli-")
     parser.add_argument("--scale", type=float, default=1, metavar="FACTOR", help="multiplies the size of each input")
-    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="also write the table into this page")
+    parser.add_argument("--markdown", type=Path, metavar="PAGE", help="also write an excerpt into this page")
     report.add_directory_option(parser)
     options = parser.parse_args(arguments)
 
@@ -84,7 +85,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     report.show(outcome)
     if options.markdown:
-        report.renew(options.markdown, outcome, MARK)
+        report.renew(options.markdown, Excerpt(outcome.results, outcome.note), MARK)
     return 0
 
 
