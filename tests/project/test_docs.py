@@ -42,6 +42,7 @@ SITE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS)]
 USERS_PAGES = [page for page in SITE_PAGES if page.name not in ("format.md", "decisions.md")]
 """The others are for developers, and not in the navigation."""
 REFERENCE_PAGES = [page for page in PAGES if page.is_relative_to(DOCS / "reference")]
+GUIDES = [page for page in PAGES if page.is_relative_to(DOCS / "how-to")]
 LEAVES_DAMAGE = "<!-- leaves damage -->"
 LINK = re.compile(r"\[[^]]*\]\(([^)#\s]+)[^)]*\)")
 ANCHORED = re.compile(r"\[[^]]*\]\(([^)#\s]*)#([^)\s]+)\)")
@@ -186,6 +187,23 @@ def anchors(page: str) -> set[str]:
 def test_a_page_of_the_site_links_within_the_site(page: Path) -> None:
     targets = [target for target in LINK.findall(page.read_text(encoding="utf-8")) if "://" not in target]
     assert [target for target in targets if not (page.parent / target).resolve().is_relative_to(DOCS)] == []
+
+
+@for_each(PAGES)
+def test_no_page_links_to_an_address_where_the_project_is_not_published(page: Path) -> None:
+    assert "github.com/kafkalite" not in page.read_text(encoding="utf-8")
+
+
+@for_each(SITE_PAGES)
+def test_the_examples_that_a_page_names_exist(page: Path) -> None:
+    paths = re.findall(r"`(examples/[\w./-]*)`", page.read_text(encoding="utf-8"))
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@for_each(GUIDES)
+def test_a_guide_ends_with_a_recommendation(page: Path) -> None:
+    headings = HEADING.findall(FENCE.sub("", page.read_text(encoding="utf-8")))
+    assert headings[-1] == "Recommendation"
 
 
 def test_every_page_is_in_the_navigation_once() -> None:
