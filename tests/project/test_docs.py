@@ -52,6 +52,7 @@ EMPTY_CELL = re.compile(r"\| *\|")
 SHELL = {"sh", "bash", "shell", "console"}
 RUN_BY_THE_GATE = "python3 dev.py"
 PATIENCE_S = 120
+MAX_SUMMARY_WORDS = 400
 
 
 def play(page: str, name: str, monkeypatch: pytest.MonkeyPatch) -> int:
@@ -299,6 +300,12 @@ def test_pages_for_developers_are_reached_from_contributing_and_the_internals() 
 def test_the_changelog_opens_with_this_version() -> None:
     first = next(line for line in (ROOT / "CHANGELOG.md").read_text().splitlines() if line.startswith("## "))
     assert first.startswith(f"## {kafkalite.__version__},")
+
+
+def test_each_release_in_the_changelog_begins_with_a_short_summary() -> None:
+    _, *releases = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")
+    summaries = [release.partition("\n### ")[0] for release in releases]
+    assert max(len(summary.split()) for summary in summaries) <= MAX_SUMMARY_WORDS
 
 
 # Canaries: each of these checks can fail
