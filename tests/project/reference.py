@@ -95,12 +95,16 @@ API_PAGES = {
     ),
     "api/producer.md": ApiPage(
         "Producers and transactions",
-        "For examples, see [producing records](../../how-to/producing.md).",
+        "For examples, see [producing records](../../how-to/producing.md) and "
+        "[transactions](../../how-to/transactions.md). See also the rules of [buffered sends](../sends.md) and of "
+        "[transactions](../transactions.md).",
         "Producer Delivery Transaction",
     ),
     "api/groups.md": ApiPage(
         "Groups, worker pools and dead letters",
-        "For examples, see [consumer groups](../../how-to/groups.md) and [worker pools](../../how-to/workers.md).",
+        "For examples, see [consumer groups](../../how-to/groups.md) and [worker pools](../../how-to/workers.md). "
+        "See also the rules of [consumer groups](../groups.md), [job queues](../job-queues.md) and "
+        "[pools](../pools.md).",
         "ConsumerGroup GroupMetadata ShareGroup ShareRecord Backoff RetryAfter Defer DoNotRetry "
         "dead_letters DeadLetter resend ResendReport",
     ),
@@ -115,7 +119,7 @@ API_PAGES = {
     "api/tasks.md": ApiPage(
         "Tasks",
         "An application creates one `Tasks` object, and gets the others from it. For examples, see "
-        "[background tasks](../../how-to/tasks.md).",
+        "[background tasks](../../how-to/tasks.md). See also the [rules of tasks](../tasks.md).",
         modules=("kafkalite.tasks",),
     ),
     "api/sql.md": ApiPage(
