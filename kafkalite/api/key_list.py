@@ -35,8 +35,8 @@ class KeyListReader:
         self._page: KeyListPage | None = topic._backend.topics.keys(topic._state, prefix, b"")
         """The page that is read, and not taken yet."""
         self._ends = self._page.ends
-        ranges = [tuple.__new__(Range, (n, self._page.starts[n], end)) for n, end in enumerate(self._ends)]
-        self.extent = tuple.__new__(ScanExtent, (topic, ranges, self._page.position, len(ranges)))
+        ranges = list(map(Range, range(len(self._ends)), self._page.starts, self._ends, strict=True))
+        self.extent = ScanExtent(topic, ranges, self._page.position, len(ranges))
         self._next_start: bytes | None = None
         self._held_keys: list[bytes] = []
         """Keys that must wait, because a later page may have one that sorts before them."""

@@ -2,6 +2,7 @@
 
 Such a task reads keys through its transaction, and may still write them directly. So this counts those writes by key.
 If a key has no more new records than that at the commit, they are the task's own (`TopicView.accept_own_writes`).
+A scan cannot tell them from those of others, so its transaction is refused instead.
 """
 
 from collections import Counter
@@ -25,6 +26,8 @@ class OwnWrites:
         """The keys that were read before a write whose keys are unknown."""
         self.has_any = False
         """Whether the task has written any key."""
+        self.call_count = 0
+        """The number of the task's writes, with or without keys."""
 
     def watch(self, key: bytes) -> None:
         """Count the writes of a key from now on."""
@@ -37,6 +40,7 @@ class OwnWrites:
     def record(self, keys: Iterable[bytes | None] | None) -> None:
         """Count writes with these keys. None stands for any keys."""
         self.has_any = True
+        self.call_count += 1
         if not self.counts:
             return
         if keys is None:
@@ -83,13 +87,15 @@ def record_deletion(backend: Backend, topic_name: str, raw_key: bytes | None = N
 def record_sends(backend: Backend, topic: Any, keys: Iterable[Any] | None) -> None:
     """Count a producer's sends to a blocking topic or a name, if the caller is a task. This consumes no iterator."""
     task_reads = enclosing.task_reads_of(backend)
-    if task_reads is None or keys is None:
+    if task_reads is None:
         return
 
     # The send itself reports an invalid topic or key.
     with suppress(KafkaliteError, AttributeError, TypeError):
         writes = task_reads.own_writes(topic if isinstance(topic, str) else topic.name)
-        if not isinstance(keys, list | tuple):
+        if keys is None:
+            writes.call_count += 1
+        elif not isinstance(keys, list | tuple):
             writes.record(None)
         elif isinstance(topic, str):
             writes.record(keys[:])

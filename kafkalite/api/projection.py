@@ -21,7 +21,7 @@ from kafkalite.api.options import Connection
 from kafkalite.api.projection_position import Bounds, PartitionPosition, ProjectionPosition
 from kafkalite.api.read_model import MAX_NAME_BYTES, ReadModel, TryAgainError
 from kafkalite.api.topic import Topic
-from kafkalite.api.transaction import Transaction
+from kafkalite.api.transaction import Transaction, show_position
 from kafkalite.backend import calls
 from kafkalite.backend.protocols import Fetched
 from kafkalite.errors import (
@@ -34,7 +34,7 @@ from kafkalite.errors import (
     TransientError,
 )
 from kafkalite.formats.position_groups import PROJECTION_PREFIX
-from kafkalite.model import GroupMetadata, Record, TopicPartition
+from kafkalite.model import Record, TopicPartition
 from kafkalite.runtime import mutex
 from kafkalite.runtime.log import rarely
 from kafkalite.system import clock, lifecycle
@@ -318,8 +318,7 @@ class Projection[K, V]:
         group_id = PROJECTION_PREFIX + self.name
         offsets = {TopicPartition(self._topic.name, number): end for number, end in enumerate(ends)}
         try:
-            with self._new_transaction() as transaction:
-                transaction.send_offsets(offsets, GroupMetadata(group_id))
+            show_position(self._new_transaction(), group_id, offsets)
         except KafkaliteError as error:
             self._has_group = not isinstance(error, StorePermissionError)
             rarely.warning("projection %r cannot show its lag in the group %r: %s", self.name, group_id, error)

@@ -194,6 +194,8 @@ class QueryResult(Iterator[Row]):
         self.is_endless = source.is_endless
         self.may_retract = source.may_retract
         self._source = source
+        self._scans = getattr(source, "scans", ())
+        """What a query of stored records has read (`ScanExtent`). A streaming query has no end to check."""
         self._rows = cast("GeneratorType[Row, None, None]", _named_rows(source))
 
     @property

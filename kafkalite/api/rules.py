@@ -385,7 +385,18 @@ def _refuse_committing_poll(call: Call) -> None:
 
 def _refuse_query(call: Call) -> Callable[[], Any]:
     enclosing.refuse_read(call.backend, "the result of an SQL query")
-    return _detach(call)  # In a task, the query's own lookups must not become preconditions.
+
+    def run() -> Any:
+        # In a task, the query counts as a scan of its topics, whichever reads and lookups it makes.
+        result = _detach(call)()
+        scans = result._scans if call.name == "sql" else ()
+        if scans and (transaction := transaction_of(enclosing.scope_of(call.backend, or_task=True))):
+            with transaction._lock:
+                for extent in scans:
+                    transaction._count_scan(extent)
+        return result
+
+    return run
 
 
 def _refuse_projection(call: Call) -> None:

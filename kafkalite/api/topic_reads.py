@@ -48,10 +48,19 @@ _new_tuple = tuple.__new__
 
 def open_table(topic: TopicHandle) -> OpenRead:
     """Open the reader of `items`."""
-    by_topic, position = topic._backend.topics.read_bounds([topic._current_state()])
-    ranges = [_new_tuple(Range, (partition, *bounds)) for partition, bounds in by_topic[topic.name].items()]
-    reader = topic._backend.table_reader(Source(topic._state, topic.key_serde, topic.value_serde, ranges))
-    return OpenRead(reader, [ScanExtent(topic, ranges, position, len(ranges))])
+    (extent,) = whole_topics([topic])
+    reader = topic._backend.table_reader(Source(topic._state, topic.key_serde, topic.value_serde, extent.ranges))
+    return OpenRead(reader, [extent])
+
+
+def whole_topics(topics: Sequence[TopicHandle]) -> list[ScanExtent]:
+    """Return what a scan of each of these topics would cover, from one snapshot. This stores no sends."""
+    by_topic, position = topics[0]._backend.topics.read_bounds([topic._current_state() for topic in topics])
+    extents = []
+    for topic in topics:
+        ranges = [_new_tuple(Range, (partition, *bounds)) for partition, bounds in by_topic[topic.name].items()]
+        extents.append(ScanExtent(topic, ranges, position, len(ranges)))
+    return extents
 
 
 def open_keys(topic: TopicHandle, prefix: str | bytes | None) -> OpenRead:
@@ -229,9 +238,9 @@ def open_topics(
 
     sources = []
     extents: list[Extent] = []
-    found = backend.topics.read_bounds([topic._current_state() for topic in topics])
+    snapshot = backend.topics.read_bounds([topic._current_state() for topic in topics])
     for topic in topics:
-        source, topic_extents = resolve_scan(topic, None, None, start, until, found)
+        source, topic_extents = resolve_scan(topic, None, None, start, until, snapshot)
         sources.append(source)
         extents += topic_extents
 
@@ -242,13 +251,18 @@ def open_topics(
 
 
 def resolve_scan(
-    topic: TopicHandle, partition: int | None, key: Any, start: Position, until: Until, found: ReadBounds | None = None
+    topic: TopicHandle,
+    partition: int | None,
+    key: Any,
+    start: Position,
+    until: Until,
+    snapshot: ReadBounds | None = None,
 ) -> tuple[Source, list[Extent]]:
     """Validate the arguments of `read`, resolve them to offsets, and return those with the read's extents.
 
-    A read of several topics has `found` the bounds of all of them already.
+    A read of several topics passes the `snapshot` with the bounds of all of them.
     """
-    state = topic._current_state() if found is None else topic._state
+    state = topic._current_state() if snapshot is None else topic._state
     raw_key = None if key is None else topic._encoder.raw_key(key)
     if raw_key is not None and partition is None and state.settings["key_index"]:
         partition = topic._encoder.partition_of(raw_key)
@@ -259,11 +273,12 @@ def resolve_scan(
     partitions = None if partition is None else [partition]
     explicit_ends = until if until != "end" and isinstance(until, Mapping) else None
     if explicit_ends is not None and isinstance(start, Mapping):
-        partitions = [n for n in partitions or range(state.partition_count) if n in start or n in explicit_ends]
+        candidates = range(state.partition_count) if partitions is None else partitions
+        partitions = [number for number in candidates if number in start or number in explicit_ends]
 
-    by_topic, position = found or topic._backend.topics.read_bounds([state], partitions)
+    by_topic, position = topic._backend.topics.read_bounds([state], partitions) if snapshot is None else snapshot
     bounds = by_topic[state.name]
-    if found and partitions is not None:
+    if snapshot is not None and partitions is not None:
         bounds = {number: bounds[number] for number in partitions if number in bounds}
     ranges = resolve_range(state, bounds, start, until, topic._backend.topics)
     follows_new_partitions = until is None and partition is None
@@ -283,8 +298,8 @@ def resolve_scan(
 def end_offsets(topic: TopicHandle, isolation_level: str = "read_committed") -> dict[int, int]:
     """Return where each partition ends."""
     config_table.SETTINGS["group"]["isolation_level"].check(isolation_level)
-    found = topic._backend.topics.read_bounds([topic._current_state()], None, isolation_level == "read_committed")
-    return {partition: end for partition, (_, end) in found.by_topic[topic.name].items()}
+    snapshot = topic._backend.topics.read_bounds([topic._current_state()], None, isolation_level == "read_committed")
+    return {partition: end for partition, (_, end) in snapshot.by_topic[topic.name].items()}
 
 
 @lifecycle.call

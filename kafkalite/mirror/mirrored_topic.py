@@ -28,6 +28,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite import OffsetConflictError, Store, Topic
+from kafkalite.api.topic import use_for_follower
 from kafkalite.config import SETTINGS, TOPIC_EXTENSIONS
 from kafkalite.errors import OffsetOutOfRangeError, StorePermissionError, TopicSettingsError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import is_automatic
@@ -68,6 +69,7 @@ class MirroredTopic:
         self.name = route.topic
         self.route = route
         self.source = source.topic(route.topic, create=False)
+        use_for_follower(self.source)
         self._has_apache_kafka = has_apache_kafka
         """Whether either side lacks kafkalite's own settings."""
         self._syncs_settings = syncs_settings

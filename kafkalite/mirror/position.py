@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from kafkalite import GroupInfo, GroupMetadata, KafkaliteError, Store, TopicPartition
+from kafkalite import GroupInfo, KafkaliteError, Store, TopicPartition
+from kafkalite.api.transaction import show_position
 from kafkalite.errors import GroupNotFoundError, UnknownTopicError
 from kafkalite.formats.position_groups import MIRROR_PREFIX
 from kafkalite.mirror.destination import is_apache_kafka
@@ -92,8 +93,7 @@ class SourcePosition:
     def _commit(self, group_id: str, offsets: Mapping[TopicPartition, int], target_id: str) -> None:
         if not offsets:
             return
-        with self._source.transaction() as transaction:
-            transaction.send_offsets(offsets, GroupMetadata(group_id), metadata=dict.fromkeys(offsets, target_id))
+        show_position(self._source.transaction(), group_id, offsets, dict.fromkeys(offsets, target_id))
 
     @contextmanager
     def _logging_errors(self) -> Iterator[None]:

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 import duckdb
 
 from kafkalite import Store
+from kafkalite.api.checked_reads import ScanExtent
 from kafkalite.errors import QueryError, UnsupportedError
 from kafkalite.sql import columns, commands
 from kafkalite.sql.changes import StreamingQuery
@@ -15,7 +16,7 @@ from kafkalite.sql.ksql import expanded, uses_offsets
 from kafkalite.sql.lease import Lease, leaves_no_trace
 from kafkalite.sql.persistent import Insertion
 from kafkalite.sql.statement import Create, Drop, Parameters, Select, ShowQueries, ShowTables, parse_statement, tokenize
-from kafkalite.sql.stored import StoredRecords, ranges_of
+from kafkalite.sql.stored import StoredRecords, scans_of
 from kafkalite.sql.syntax import Node, parse, text_of, walk
 from kafkalite.sql.table import Condition, TopicTable
 from kafkalite.sql.topics import AnyTopic, SourceTopic, infer, referenced_topics, visible_topics, with_hint
@@ -71,10 +72,10 @@ def run(
 class _Source:
     """A topic of a query: its records, its columns, and the table that the query is bound to."""
 
-    def __init__(self, topic: SourceTopic, ranges: dict[int, range], usage: columns.ColumnUsage) -> None:
+    def __init__(self, topic: SourceTopic, scan: ScanExtent, usage: columns.ColumnUsage) -> None:
         self.topic = topic
         self.layout = topic.initial_layout(usage.names)
-        self._records = StoredRecords(topic, ranges, self.layout)
+        self._records = StoredRecords(topic, scan, self.layout)
         self._has_star = usage.has_star
         self._names_error = "_error" in map(str.lower, usage.names)
         self._uses_all_fields = usage.has_star or self._names_error
@@ -148,9 +149,9 @@ class StoredQuery:
         self._has_final_names = not self._usage.has_star
         tables = [token for token in tokens if self._tree is None or token.strip('"').lower() in self._usage.tables]
         topics = [SourceTopic(store, name, handles) for name in referenced_topics(store, tables)]
-        ranges = ranges_of(topics)
-        for topic in topics:
-            self._sources[topic.name] = _Source(topic, ranges[topic.name], self._usage)
+        self.scans = scans_of(topics)
+        for topic, scan in zip(topics, self.scans, strict=True):
+            self._sources[topic.name] = _Source(topic, scan, self._usage)
 
         if self._tree is not None and uses_offsets(self._tree):
             is_table = {name.lower(): source.topic.is_compacted for name, source in self._sources.items()}

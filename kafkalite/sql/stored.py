@@ -9,8 +9,9 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from itertools import chain, islice
 
-from kafkalite.api import enclosing
-from kafkalite.api.topic_reads import bounds_of, is_overtaken
+from kafkalite.api.checked_reads import ScanExtent
+from kafkalite.api.topic import with_unchecked_reads
+from kafkalite.api.topic_reads import bounds_of, is_overtaken, whole_topics
 from kafkalite.formats.tables.chunk import CHUNK_RECORDS, Chunk, from_batches
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS, SAMPLE_RECORDS, Layout, sample
 from kafkalite.formats.tables.readers import MAX_OFFSET, RawBatch, read_ranges
@@ -20,25 +21,24 @@ from kafkalite.sql.table import Condition
 from kafkalite.sql.topics import RawTopic, SourceTopic
 
 
-def ranges_of(topics: Sequence[SourceTopic]) -> dict[str, dict[int, range]]:
-    """Return the offsets of each partition of these topics, from one snapshot that has this process's earlier sends."""
+def scans_of(topics: Sequence[SourceTopic]) -> list[ScanExtent]:
+    """Return the offsets of these topics, from one snapshot that has this process's earlier sends."""
     if not topics:
-        return {}
+        return []
     for topic in topics:
         topic.raw.end_offsets()  # This stores the sends.
-
-    by_topic = bounds_of([topic.raw for topic in topics])
-    return {name: {number: range(*bounds) for number, bounds in found.items()} for name, found in by_topic.items()}
+    # A task's transaction checks these scans as a whole, whether the query's plan has lookups or reads.
+    return whole_topics([with_unchecked_reads(topic.raw) for topic in topics])
 
 
 class StoredRecords:
     """The records that a topic has when the query is prepared. For a compacted topic, the last record of each key."""
 
-    def __init__(self, topic: SourceTopic, ranges: dict[int, range], layout: Layout) -> None:
+    def __init__(self, topic: SourceTopic, scan: ScanExtent, layout: Layout) -> None:
         self._layout = layout
         self._topic = topic
-        self._ranges = ranges
-        self._ends = {number: offsets.stop for number, offsets in ranges.items()}
+        self._ranges = {number: range(start, end or 0) for number, start, end in scan.ranges}
+        self._ends = {number: offsets.stop for number, offsets in self._ranges.items()}
         self._state: list[Chunk] | None = None
         """The last record of each key of a compacted topic, once a scan has cached them."""
 
@@ -69,9 +69,7 @@ class StoredRecords:
         """Read the last record of each key. If `key` is given, the others may be left out."""
         topic = self._topic
         if key is not None and self._state is None and not repeatable:
-            # In a task, a query's result must not depend on whether its plan has a lookup or a scan.
-            with enclosing.suspended():
-                records = [topic.raw.get(key, partition=number) for number in self._ranges]
+            records = [topic.raw.get(key, partition=number) for number in self._ranges]
             if self._later_ranges():
                 records = [self._last_record(number, key) for number in self._ranges]
             yield from from_records(filter(None, records))

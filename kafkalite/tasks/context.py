@@ -41,10 +41,11 @@ class TaskContext:
 
         Do not commit it yourself. If a key that it has read changes, the task runs again without using up an attempt.
         It has no block, so the task can still write directly, for example to report its progress. Such writes of its
-        own never cause a conflict.
+        own never make a key conflict.
 
         The task's other reads by key, such as `Topic.get`, also see what it has sent through this transaction. If it
-        sends anything, the first read of each key is a precondition too. Scans are not checked.
+        sends anything, the first read of each key is a precondition too. So is a scan or an SQL query of a topic that
+        it sends to, which must come before those sends. The task must then not write to that topic directly.
         """
         with self._lock:
             if self._has_ended:

@@ -344,10 +344,10 @@ def _laps(backend: Backend, group_id: str, names: Iterable[str]) -> GroupLaps:
     _wait_for_due_records(backend, topics)
 
     ends = {}
-    for topic in topics:
-        for number, (start, end) in backend.topics.bounds(topic, range(topic.partition_count)).items():
+    for name, bounds in backend.topics.read_bounds(topics, is_committed=False).by_topic.items():
+        for number, (start, end) in bounds.items():
             if start < end:
-                ends[TopicPartition(topic.name, number)] = end
+                ends[TopicPartition(name, number)] = end
 
     def committed_offsets() -> dict[TopicPartition, int]:
         try:

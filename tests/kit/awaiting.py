@@ -10,6 +10,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
@@ -101,6 +102,7 @@ class Awaiting:
     def __init__(self, loop: Loop, wrapped: Any) -> None:
         self.loop = loop
         self.wrapped = wrapped
+        self._block_context = copy_context()
 
     def __repr__(self) -> str:
         return repr(self.wrapped)
@@ -114,14 +116,19 @@ class Awaiting:
         return attribute
 
     def __enter__(self) -> Any:
-        entered = self.loop.call(self.wrapped.__aenter__)
+        self._block_context = copy_context()
+        entered = self.loop.call(self._in_block_context, self.wrapped.__aenter__)
         if isinstance(self.wrapped, aio.Transaction):
             # Each call is a task with a copy of this thread's context, so the block has to enclose this thread.
             self.wrapped._sync._scope.enter()
         return entered
 
     def __exit__(self, *error: object) -> None:
-        self.loop.call(self.wrapped.__aexit__, *error)
+        self.loop.call(self._in_block_context, self.wrapped.__aexit__, *error)
+
+    def _in_block_context(self, method: Callable[..., Any], *arguments: object) -> asyncio.Task[Any]:
+        """Run both ends of a `with` block in one context, as a program does."""
+        return asyncio.create_task(method(*arguments), context=self._block_context)
 
     def __iter__(self) -> Iterator[Any]:
         # The list hides the iterator from `Loop.call`, which would otherwise wrap it.

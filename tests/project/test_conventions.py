@@ -15,6 +15,7 @@ SUBJECTS = {
     "benchmarks",
     "clients",
     "containers",
+    "guarantees",
     "contract",
     "costs",
     "deployment",

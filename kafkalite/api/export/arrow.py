@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pyarrow as pa
 
@@ -14,15 +14,13 @@ from kafkalite.formats.tables.layout import Layout, sample, table_serdes
 from kafkalite.formats.tables.readers import StoreReader
 from kafkalite.model import Position, Until
 
-if TYPE_CHECKING:
-    from kafkalite.api.topic import Topic
-
 
 def to_arrow(
-    store: StoreReader, topic: "Topic[Any, Any]", start: Position, until: Until, *, keep_invalid: bool
+    store: StoreReader, topic: Any, start: Position, until: Until, *, keep_invalid: bool
 ) -> pa.RecordBatchReader:
-    """Return a topic's records from `start` until `until` as an Arrow stream."""
-    raw_topic = store.topic(topic.name, create=False)  # This handle has no serdes.
+    """Return a topic's records from `start` until `until` as an Arrow stream. `topic` is a `Topic`."""
+    raw_topic: Any = store.topic(topic.name, create=False)  # This handle has no serdes.
+    raw_topic._follows_sends = until is None
     _ = topic.partition_count  # raises UnknownTopicError if the name now belongs to another topic
 
     # A chunk has serialized records that become one Arrow batch. A `ChunkFollower` waits for new records.

@@ -129,8 +129,9 @@ class SendBuffer:
             calls.within(Deadline(self.max_block), topics.current, topic)
 
     @lifecycle.call
-    def open_batch(self, builder: BatchBuilder, batches: dict[int, PendingBatch], partition: int) -> None:
-        """Open a new batch for a partition in `batches`, unless another thread has just done so."""
+    def open_batch(self, builder: BatchBuilder, partition: int, is_scheduled: bool) -> None:
+        """Open a new batch for a partition, unless another thread has just done so."""
+        batches = builder.scheduled if is_scheduled else builder.open
         partition_count = builder.topic.partition_count
         self.refresh(builder.topic)
         if builder.topic.partition_count != partition_count:
@@ -150,7 +151,7 @@ class SendBuffer:
 
             # The topic may have been altered since its last batch.
             builder.full_bytes = self._full_bytes_for(builder.topic)
-            batch = self._new_batch(builder, partition, is_scheduled=batches is builder.scheduled)
+            batch = self._new_batch(builder, partition, is_scheduled=is_scheduled)
             self._open_batches[batch] = builder
             unstored_sends.add(batch)
 

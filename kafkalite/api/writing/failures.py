@@ -115,7 +115,7 @@ class FailedRecords:
     def drop_records(self, dropped: DroppedRecords) -> None:
         """Free the records, and count the unreported ones in `dropped`."""
         self._records = ()
-        self.error.__traceback__ = None  # Its frames refer to the records.
+        _drop_tracebacks(self.error)
         if not self.is_raised:
             self.report(self._known_indexes())
             dropped.count += self.count - len(self._reported)
@@ -169,6 +169,13 @@ class FailedRecords:
 
     def _is_sender(self) -> bool:
         return self._sender is threading.current_thread()
+
+
+def _drop_tracebacks(error: BaseException | None) -> None:
+    """Free the frames of an error and of its causes, which refer to the records."""
+    while error is not None and error.__traceback__ is not None:
+        error.__traceback__ = None
+        error = error.__cause__ or error.__context__
 
 
 Entry = FailedRecords | DroppedRecords

@@ -10,7 +10,9 @@ from kafkalite.config import INT64_MAX
 class Scans:
     """What one transaction has scanned of one topic."""
 
-    def __init__(self, backend: Backend, topic: TopicState) -> None:
+    def __init__(self, backend: Backend, topic: TopicState, own_write_count: int = 0) -> None:
+        self.own_write_count = own_write_count
+        """In a task, the number of its direct writes to the topic before the first scan."""
         self._backend = backend
         self._topic = topic
         self._starts: dict[int, int] = {}
@@ -45,8 +47,9 @@ class Scans:
 
     def expectations(self) -> list[ScanExpectation]:
         """Return the preconditions of the commit."""
-        topic = self._topic
-        return [
-            ScanExpectation(topic, topic.log_id(n), end, self._partition_count, self._starts[n], self._position)
-            for n, end in self._ends.items()
-        ]
+        expectations = []
+        for partition, end in self._ends.items():
+            log_id = self._topic.log_id(partition)
+            start = self._starts[partition]
+            expectations.append(ScanExpectation(self._topic, log_id, end, self._partition_count, start, self._position))
+        return expectations

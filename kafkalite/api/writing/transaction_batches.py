@@ -82,12 +82,13 @@ class TransactionBatches:
         return self._builders[topic]
 
     @lifecycle.call
-    def open_batch(self, builder: BatchBuilder, batches: dict[int, PendingBatch], partition: int) -> None:
-        """Put a new batch for a partition into one of the builder's dicts."""
+    def open_batch(self, builder: BatchBuilder, partition: int, is_scheduled: bool) -> None:
+        """Give a builder an open batch for a partition."""
         if self._has_ended:  # Another thread or a signal handler has ended the transaction during a send.
             raise TransactionStateError("this transaction has ended: begin another with `with`")
         batch = self._new_batch(builder.encoder, partition, self.next_expected_offset)
-        batch.is_scheduled = batches is builder.scheduled
+        batch.is_scheduled = is_scheduled
+        batches = builder.scheduled if is_scheduled else builder.open
         batches[partition] = batch
 
     def seal(self, batch: PendingBatch) -> None:

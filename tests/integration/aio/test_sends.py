@@ -31,40 +31,43 @@ from kafkalite import aio
 async def main():
     store = await aio.connect(sys.argv[1])
     producer = store.producer(buffer_memory=10_000)
-    producer.send_many("out", (bytes(100) for _ in range(2000)))
+    producer.send_many("out", [bytes(100)] * 2000)
     producer.send("out", b"last")
 
 asyncio.run(main())
 """
 
-# The send queue's thread starts only when something waits for it, as it may on a busy machine.
-SLOW_SEND_QUEUE = """
+# The thread for late sends starts only when something waits for it, as it may on a busy machine.
+SLOW_LATE_SENDS = """
 import asyncio, sys, threading
 from kafkalite import aio
-from kafkalite.aio.send_queue import SendQueue
+from kafkalite.aio.late_sends import LateSend
+from kafkalite.api.writing.buffer import SendBuffer
 
-is_draining = threading.Event()
-add_pieces = SendQueue._add_pieces
-drain = SendQueue.drain
+is_awaited = threading.Event()
+join = LateSend._join
+finish = SendBuffer.finish_late_sends
 
-def add_pieces_late(self):
-    is_draining.wait()
-    add_pieces(self)
+def join_late(self, add):
+    is_awaited.wait()
+    join(self, add)
 
-def release_and_drain(self, deadline):
-    is_draining.set()
-    drain(self, deadline)
+def release_and_finish(self, deadline):
+    is_awaited.set()
+    finish(self, deadline)
 
-SendQueue._add_pieces = add_pieces_late
-SendQueue.drain = release_and_drain
+LateSend._join = join_late
+SendBuffer.finish_late_sends = release_and_finish
 
 async def main(target, ending):
     store = await aio.connect(target)
     topic = await store.topic("by-handle")
 
-    # The bulk send exceeds the buffer, so that the later sends are queued on a local store too.
+    # After a send through another producer, the sends are late on a local store too.
+    other_producer = store.producer(linger_ms=3_600_000)
+    other_producer.send(await store.topic("bulk"), bytes(100))
     producer = store.producer(buffer_memory=10_000)
-    producer.send_many("bulk", (bytes(100) for _ in range(2000)))
+    producer.send_many("bulk", [bytes(100)] * 1999)
     producer.send("by-name", b"value")
     producer.send(topic, b"value")
 
@@ -111,6 +114,6 @@ def test_queued_sends_can_look_up_their_topics_while_the_store_closes(
         topics = [store.topic(name) for name in ("bulk", "by-name", "by-handle")]
         target = f"kafka://{server.bootstrap}" if is_served else path
 
-        subprocess.run([sys.executable, "-c", SLOW_SEND_QUEUE, target, ending], check=True, timeout=60)
+        subprocess.run([sys.executable, "-c", SLOW_LATE_SENDS, target, ending], check=True, timeout=60)
 
         assert [topic.end_offsets() for topic in topics] == [{0: 2000}, {0: 1}, {0: 1}]

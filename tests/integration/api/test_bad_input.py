@@ -246,7 +246,7 @@ def test_in_a_forked_child_a_producer_begins_empty(store: Store) -> None:
         def work() -> int:
             producer.send(topic, b"the child's")
             producer.flush(60)
-            return len(producer._queue.waiting())
+            return len(producer._buffer.queue.waiting())
 
         assert in_fork(work) == "0"
         assert stored_values(topic) == [b"1", b"the child's"]

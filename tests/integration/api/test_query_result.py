@@ -15,6 +15,6 @@ def test_missing_package_is_named_instead_of_its_dependency(method: str, package
         raise ModuleNotFoundError("No module named 'numpy'")
 
     source: Any = SimpleNamespace(columns=["n"], is_endless=False, may_retract=False, table=without)
-    backend: Any = None
+    handle: Any = None
     with pytest.raises(UnsupportedError, match=f"pip install {package}"):
-        getattr(QueryResult(source, backend), method)()
+        getattr(QueryResult(source, handle), method)()

@@ -110,7 +110,12 @@ def test_a_voucher_is_paid_once_wherever_its_step_is_interrupted(tmp_path: Path,
 @pytest.mark.parametrize(
     ("interruption", "old", "new", "message"),
     [
-        ("rival", "context.transaction.get(vouchers, ", "(lambda key: vouchers._get(key, None))(", "not paid once"),
+        (
+            "rival",
+            "context.transaction.get(vouchers, ",
+            "__import__('contextvars').Context().run(vouchers.get, ",
+            "not paid once",
+        ),
         ("rival", "load(buyer)", "__import__('contextvars').Context().run(load, buyer)", "overdrawn"),
         ("kill", "context.transaction.send(events, ", "events.append(", "not paid once"),
     ],

@@ -226,7 +226,7 @@ class World:
         """End as a killed process does; what is left of it touches nothing any more."""
         self.tasks.forget()
         if self.producer is not None:
-            self.producer._closed = True
+            self.producer._buffer.is_closed = True
         if self._store is not None and engine_of(self._store).is_open:
             abandon(self._store)
         elif self._store is not None:

@@ -15,7 +15,7 @@ from tests.integration.processes.close_anywhere_kit import Program, close_at, co
         (iterate, "ProcessLock.holding"),
         (copy, "Fetcher._take"),
         (share, "Acquisitions.take"),
-        (produce, "Producer._move_to_queue"),
+        (produce, "SendBuffer._move_to_queue"),
     ],
 )
 def test_close_at_each_line_of_one_function(tmp_path: Path, program: Program, function: str) -> None:

@@ -19,12 +19,12 @@ def send(path, loses, is_dropped):
     store = kafkalite.connect(path)
     producer = store.producer(linger_ms=3_600_000)
     # A scheduled commit would keep the producer alive.
-    producer._is_commit_scheduled = is_dropped
+    producer._buffer._is_commit_scheduled = is_dropped
     delivery = producer.send(store.topic("t"), b"")
     if loses:
         store.delete_topic("t")
     if is_dropped:
-        producer._on_linger_expired()
+        producer._buffer._on_linger_expired()
         del producer, delivery
         gc.collect()
 

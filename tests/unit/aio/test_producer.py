@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kafkalite import KafkaTimeoutError, OffsetConflictError, StoreFullError, aio
+from kafkalite import OffsetConflictError, StoreFullError, aio
 from kafkalite.api.store import engine_of
 from kafkalite.api.writing.unstored_sends import temporary_barrier, unstored_sends
 from kafkalite.errors import (
@@ -344,7 +344,7 @@ async def test_full_buffer_blocks_only_the_senders(path: Path) -> None:
                 sends = [asyncio.create_task(producer.send(topic, bytes(10_000))) for _ in range(50)]
                 await soon(gate.reached.is_set)
                 await turns(20)
-                assert producer._sync._queue.bytes <= 120_000
+                assert not any(send.done() for send in sends)
                 many = asyncio.create_task(producer.send_many(topic, [bytes(10_000)] * 30))
                 await turns(20)
                 assert not many.done()
@@ -354,18 +354,18 @@ async def test_full_buffer_blocks_only_the_senders(path: Path) -> None:
 
 
 @in_loop
-async def test_buffer_that_stays_full_raises_and_sends_nothing(path: Path) -> None:
+async def test_without_acknowledgements_a_send_waits_only_while_the_buffer_is_full(path: Path) -> None:
     async with opened(path) as (store, topic):
-        async with store.producer(buffer_memory=1000, batch_size=1, max_block_ms=1) as producer:
+        async with store.producer(buffer_memory=1000, batch_size=1, acks=0) as producer:
             with held("flush") as gate:
-                first = asyncio.create_task(producer.send(topic, bytes(1000)))
+                await producer.send(topic, bytes(500))
                 await soon(gate.reached.is_set)
-                with pytest.raises(KafkaTimeoutError, match="buffer_memory=1000"):
-                    await producer.send(topic, b"second")
-                with pytest.raises(KafkaTimeoutError):
-                    await producer.send_many(topic, [b"third"])
-            await first
-        assert await values(topic) == [bytes(1000)]
+                second = asyncio.create_task(producer.send(topic, bytes(600)))
+                await turns(20)
+
+                assert not second.done()
+            await second
+        assert await values(topic) == [bytes(500), bytes(600)]
 
 
 # Cancelling, closing
@@ -515,7 +515,7 @@ async def test_send_many_takes_no_more_than_fits_in_the_buffer(path: Path) -> No
     remaining = iter([bytes(10_000)] * 100)
     async with opened(path) as (store, topic), store.producer(buffer_memory=100_000) as producer:
         with held("flush") as gate:
-            sending = producer.send_many(topic, remaining)
+            sending = asyncio.create_task(producer.send_many(topic, remaining))
             await soon(gate.reached.is_set)
             await turns(100)
 

@@ -23,7 +23,7 @@ async def member(store: aio.Store, kind: str, **options: Any) -> Any:
 
 async def start_failing_send(store: aio.Store, producer: aio.Producer, create_task: Any) -> Any:
     task = create_task(producer.send(await store.topic("out"), b"x"))
-    while not producer._sync._open_batches:
+    while not producer._sync._buffer._open_batches:
         await asyncio.wait([task], timeout=0.001)
     await store.delete_topic("out")
     return task

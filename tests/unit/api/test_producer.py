@@ -357,7 +357,7 @@ def test_each_threads_order_is_kept_per_partition(store: Store) -> None:
         for thread in threads:
             thread.join()
         producer.flush()
-        assert producer._queue.bytes == 0, "the account of what waits has drifted"
+        assert producer._buffer.queue.bytes == 0, "the account of what waits has drifted"
     assert wrong == []
     placed = {(record.partition, record.offset): record.value for record in topic.read()}
     assert len(placed) == threads_count * sends_per_thread
@@ -529,7 +529,7 @@ def test_reported_failures_are_not_kept_in_memory(store: Store, refusals: Refusa
     kept = []
     for number in range(100):
         assert producer.send(topic, b"%d" % number).exception(PATIENCE)
-        kept.append(len(producer._queue.failed))
+        kept.append(len(producer._buffer.queue.failures.kept))
     assert max(kept) < 30
     assert unseen.done()
     with pytest.raises(DeliveryError) as caught:
@@ -565,7 +565,7 @@ def test_a_timeout_at_close_does_not_hide_the_exception_of_the_block(
         raise KafkaTimeoutError("too late")
 
     with pytest.raises(KeyError) as caught, store.producer() as producer:  # noqa: PT012  (leaving the block is what raises)
-        monkeypatch.setattr(producer, "_flush", too_late)
+        monkeypatch.setattr(producer._buffer, "flush", too_late)
         raise KeyError("mine")
     assert "too late" in "".join(caught.value.__notes__)
 

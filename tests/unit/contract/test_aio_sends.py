@@ -10,7 +10,6 @@ import pytest
 
 import kafkalite
 from kafkalite import aio
-from kafkalite.aio import send_queue
 from kafkalite.api.writing import unstored_sends
 from kafkalite.errors import (
     DeliveryError,
@@ -59,7 +58,7 @@ async def test_the_calls_fix_the_order_however_they_are_awaited(target: str) -> 
     async with opened(target) as (store, topic):
         async with store.producer() as producer, asyncio.TaskGroup() as tasks:
             first = producer.send(topic, 0)
-            producer.send_many(topic, iter(range(1, 2500)))
+            producer.send_many(topic, range(1, 2500))
             task = tasks.create_task(producer.send(topic, 2500))
             producer.send(topic, 2501)
             await asyncio.wait_for(producer.send(topic, 2502), 60)
@@ -105,7 +104,7 @@ async def test_the_program_may_reuse_its_objects_after_the_call(target: str, sen
 @pytest.mark.parametrize("ending", ["flush", "close", "transaction"])
 async def test_flushing_covers_all_called_sends(target: str, ending: str) -> None:
     async with opened(target) as (store, topic), store.producer(linger_ms=AN_HOUR, buffer_memory=4000) as producer:
-        producer.send_many(topic, iter(range(2000)))
+        producer.send_many(topic, range(2000))
         producer.send(topic, 2000)
 
         if ending == "transaction":
@@ -161,7 +160,7 @@ async def test_progress_waits_for_a_send_that_is_not_awaited(target: str, kind: 
     async with opened(target) as (store, topic), store.producer(linger_ms=AN_HOUR) as producer:
         async with await member(store, kind) as group:
             async for record in group.records(until="end"):
-                producer.send_many(topic, iter(range(1500)))
+                producer.send_many(topic, range(1500))
                 producer.send(topic, record.value)
 
         assert await lag(store) == 0
@@ -174,7 +173,7 @@ async def test_a_commit_that_blocks_the_loop_stores_the_called_sends(target: str
         store._sync.topic("in").append(b"x")
         with store._sync.consumer_group("stage", "in") as group:
             group.poll(60)
-            producer.send_many(topic, iter(range(2000)))
+            producer.send_many(topic, range(2000))
             producer.send(topic, 2000)
             group.commit()
 
@@ -277,7 +276,7 @@ async def test_gathered_errors_let_the_group_continue(target: str, kind: str) ->
 @in_loop
 async def test_a_send_inside_a_transaction_is_refused_even_if_it_is_awaited_later(target: str) -> None:
     async with opened(target) as (store, topic), store.producer() as producer:
-        producer.send_many(topic, iter(range(5000)))
+        producer.send_many(topic, range(5000))
         async with store.transaction():
             sends = [producer.send(topic, -1), producer.send_many(topic, [-1])]
         errors = await asyncio.gather(*sends, return_exceptions=True)
@@ -336,28 +335,9 @@ async def test_a_transaction_commits_without_the_sends_whose_errors_were_receive
         assert await values(topic) == [1]
 
 
-@pytest.mark.parametrize("ending", ["flush", "later send", "close"])
-@in_loop
-async def test_a_small_buffer_does_not_shorten_the_wait_for_a_generator(target: str, ending: str) -> None:
-    record_count = 150
-    async with opened(target, value=bytes) as (store, topic):
-        # Each record exceeds the buffer, so it is a chunk of its own.
-        producer = store.producer(buffer_memory=1000)
-        producer.send_many(topic, (bytes(1000) for _ in range(record_count)))
-
-        if ending == "later send":
-            assert (await producer.send(topic, b"later")).offset == record_count
-        else:
-            await getattr(producer, ending)()
-            assert len(await values(topic)) == record_count
-
-
 @pytest.mark.parametrize("closed", ["producer", "store", "blocking store, as at exit"])
 @in_loop
-async def test_closing_says_where_it_has_ended_an_endless_generator(
-    target: str, monkeypatch: pytest.MonkeyPatch, closed: str
-) -> None:
-    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 2000)
+async def test_closing_reports_a_generator_that_was_not_awaited(target: str, closed: str) -> None:
     numbers = itertools.count()
 
     async with opened(target) as (store, topic):
@@ -372,31 +352,35 @@ async def test_closing_says_where_it_has_ended_an_endless_generator(
             else:
                 store._sync.close()
 
-        with pytest.raises(DeliveryError, match=r"generator.*topic 'out'") as raised:
+        with pytest.raises(DeliveryError, match="awaited"):
             await close()
 
-    taken_count = next(numbers)
-    assert f"its first {taken_count:,} records" in str(raised.value)
-    async with opened(target) as (_, topic):
-        assert await values(topic) == list(range(taken_count))
+    assert next(numbers) == 0
 
 
+@both_kinds
 @in_loop
-async def test_closing_accepts_a_generator_that_ends_at_the_limit(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 2000)
+async def test_a_generator_that_is_not_awaited_stops_the_group(
+    target: str, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(unstored_sends, "ERROR_GRACE_SECONDS", 0.01)
     async with opened(target) as (store, topic):
-        async with store.producer() as producer:
-            producer.send_many(topic, iter(range(2000)))
+        producer = store.producer()
+        async with await member(store, kind) as group:
+            await group.poll(60)
+            producer.send_many(topic, iter([1]))
 
-        assert await values(topic) == list(range(2000))
+            with pytest.raises(DeliveryError, match="awaited"):
+                await group.poll(60)
+
+        with pytest.raises(DeliveryError):
+            await producer.close()
+        assert await lag(store) == 1
 
 
 @pytest.mark.parametrize("closed", ["producer", "store"])
 @in_loop
-async def test_closing_accepts_an_endless_generator_that_was_just_canceled(
-    target: str, monkeypatch: pytest.MonkeyPatch, closed: str
-) -> None:
-    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 0)
+async def test_closing_accepts_an_endless_generator_that_was_just_canceled(target: str, closed: str) -> None:
     numbers = itertools.count()
 
     async with opened(target) as (store, topic):

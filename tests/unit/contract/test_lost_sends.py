@@ -1,16 +1,13 @@
 """No send is lost in silence: `flush` raises, and progress waits for all of a generator."""
 
 import asyncio
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 import kafkalite
 from kafkalite import aio
-from kafkalite.aio import send_queue
 from kafkalite.errors import DeliveryError, UnknownTopicError
-from tests.kit.stored import as_another_process
 from tests.unit.contract.kit import SERVERS, only
 
 HOUR_MS = 3_600_000
@@ -66,36 +63,3 @@ def test_an_error_from_flush_lets_no_group_pass_the_lost_send(target: str) -> No
 
             with pytest.raises(DeliveryError):
                 group.commit()
-
-
-@on_kafkalite
-@pytest.mark.real_time
-@pytest.mark.parametrize("reads_inside", [False, True])
-def test_a_commit_waits_for_all_of_a_generator(
-    target: str, monkeypatch: pytest.MonkeyPatch, *, reads_inside: bool
-) -> None:
-    monkeypatch.setattr(send_queue, "MAX_RECORDS_IN_PLACE", 0)
-    count = 20_000
-
-    async def expand() -> int:
-        async with aio.connect(target) as store, store.producer() as producer:
-            source = await store.topic("in")
-            lines = await store.topic("lines", value=int)
-            await source.append(b"")
-
-            def read_lines() -> Iterator[int]:
-                if reads_inside:
-                    lines._sync.end_offsets()
-                yield from range(count)
-
-            async with store.consumer_group("g", source) as group:
-                await group.poll(timeout=30)
-                sending = producer.send_many(lines, read_lines())
-                await group.commit()
-
-                with as_another_process():
-                    ends = await lines.end_offsets()
-                await sending
-                return ends[0]
-
-    assert asyncio.run(expand()) == count

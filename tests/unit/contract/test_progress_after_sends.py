@@ -66,7 +66,7 @@ class Stage:
 
     def fail_sends(self) -> None:
         """Commit the failing sends without reporting their errors, as the background thread does."""
-        self.producer._flush(Deadline(None))
+        self.producer._buffer.flush(Deadline(None))
 
     def stored(self) -> list[int]:
         """Return the values that have reached the output topic."""

@@ -281,7 +281,7 @@ def test_one_tasks_sends_keep_their_order_across_producers(target: str, acks: An
         ):
             topic = await store.topic("t", value=int)
             sends: list[Any] = [first.send(topic, 0), second.send(topic, 1)]
-            sends.append(first.send_many(topic, iter(range(2, 2500))))
+            sends.append(first.send_many(topic, range(2, 2500)))
             sends.append(second.send_many(topic, list(range(2500, 5000))))
             sends.append(first.send(topic, 5000))
 

@@ -15,7 +15,6 @@ import pytest
 
 import kafkalite
 from kafkalite import Store, aio
-from kafkalite.aio import send_queue
 from kafkalite.errors import StoreFullError
 from tests.kit.stored import stored_values
 from tests.unit.contract.kit import CLUSTERS, SERVERS, only, table_of, value_of
@@ -156,7 +155,7 @@ def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
             sends.append(producer.send(events, 0))
             await asyncio.gather(*(events.append(value) for value in range(1, 20)))
 
-            sends.append(producer.send_many(events, iter(range(20, 3000))))
+            sends.append(producer.send_many(events, range(20, 3000)))
             async with store.transaction() as tx:
                 await tx.send(events, 3000)
 
@@ -168,12 +167,7 @@ def test_asyncio_writes_follow_sends_that_were_not_awaited(target: str) -> None:
 
 @on_kafkalite
 @pytest.mark.real_time
-@pytest.mark.parametrize("limit", ["MAX_RECORDS_IN_PLACE", "MAX_BYTES_IN_PLACE"])
-def test_an_endless_asyncio_send_many_holds_up_no_write(
-    target: str, monkeypatch: pytest.MonkeyPatch, limit: str
-) -> None:
-    monkeypatch.setattr(send_queue, limit, 2000)
-
+def test_an_endless_asyncio_send_many_holds_up_no_write(target: str) -> None:
     async def write() -> list[Any]:
         async with aio.connect(target) as store, store.producer(buffer_memory=100_000) as producer:
             events = await store.topic("events", value=int, key_index=True)
@@ -187,4 +181,3 @@ def test_an_endless_asyncio_send_many_holds_up_no_write(
     stored = asyncio.run(write())
 
     assert [value for value in stored if value >= 0] == list(range(len(stored) - 2))
-    assert stored.index(-1) < 100_000, "the later writes have waited for the other limit"

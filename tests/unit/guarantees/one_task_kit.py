@@ -76,6 +76,9 @@ class InOneTask(Awaiting):
     def __enter__(self) -> Any:
         return self.loop.call(self.wrapped.__aenter__)
 
+    def __exit__(self, *error: object) -> None:
+        self.loop.call(self.wrapped.__aexit__, *error)
+
 
 def unwrapped(value: Any) -> Any:
     """Replace an adapter, or those in a list, with the asyncio object that it wraps."""

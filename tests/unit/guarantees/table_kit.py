@@ -1,6 +1,6 @@
 """What each public method and property promises. A new one needs a row here.
 
-The rules come from `docs/guarantees.md` and the "Exact rules" of the guides, and never from the product's own table.
+The rules come from `docs/guarantees.md` and the reference, and never from the product's own table.
 """
 
 import csv
@@ -97,8 +97,6 @@ BACKUP = Rule(Records.ALL)
 
 GROUP_READ = Rule(Records.TOPIC)
 PROGRESS = Rule(Records.ALL, Outcome.REFUSED, is_progress=True)
-PROJECTING = replace(PROGRESS, behind_stuck_sends=Outcome.FULL)
-"""It applies what is stored, moves its group, and raises the error of the sends afterward."""
 LEAVE = Rule(Records.ALL, is_progress=True)
 
 
@@ -437,8 +435,8 @@ QUERY_RESULT = [
 ]
 
 PROJECTION = [
-    Row("Projection.catch_up", PROJECTING, catch_up, "projection", reads_pairs=True),
-    Row("Projection.run", PROGRESS, lambda s: s.projection.run(), "projection"),
+    Row("Projection.catch_up", REFUSED_SCAN, catch_up, "projection", reads_pairs=True),
+    Row("Projection.run", REFUSED, lambda s: s.projection.run(), "projection"),
     Row("Projection.stop", OTHER, lambda s: s.projection.stop(), "projection"),
 ]
 

@@ -50,7 +50,10 @@ def test_flush_stores_the_sends_of_all_connections_to_its_store(site: Site, open
 def test_in_a_full_store_flush_flushes_before_it_raises(site: Site) -> None:
     orders = site.store.topic("orders")
 
-    with site.full(), mock.patch.object(Engine, "flush", autospec=True, side_effect=Engine.flush) as flush:
+    with (
+        site.full(),
+        mock.patch.object(Engine, "flush_submitted", autospec=True, side_effect=Engine.flush_submitted) as flush,
+    ):
         wait = send_later(site.lingering, orders, b"stuck")
         with pytest.raises(StoreFullError):
             site.store.flush()
@@ -145,7 +148,8 @@ def test_asyncio_sends_a_generator_only_when_that_is_awaited(target: str) -> Non
             numbers = await store.topic("numbers", value=int)
             sending = producer.send_many(numbers, (number for number in range(2500)))
 
-            await producer.flush()
+            with pytest.raises(DeliveryError, match="awaited"):
+                await producer.flush()
             before = [record.value async for record in numbers.read()]
             await sending
             return before, [record.value async for record in numbers.read()]
@@ -205,11 +209,12 @@ def test_a_group_that_is_held_back_in_a_full_store_names_the_option(
     readings.append_many([b"old"] * 40)
 
     def upload_one_per_second(group: Any) -> None:
-        for _ in group.records(max_records=1, timeout=1):
+        for _ in group:
             manual_clock.jump(1)
+            manual_clock.advance(0)  # The producer tries again.
 
     with getattr(site.store, kind)("uploader", readings) as group, site.full():
-        site.lingering.send(readings, b"new")
+        site.producer.send(readings, b"new")
         start = clock.monotonic()
         with pytest.raises(StoreFullError, match="holds_progress"):
             upload_one_per_second(group)

@@ -49,7 +49,7 @@ def test_failed_library_task_is_logged_and_runs_again(
         producer.send(topic, b"b")
         owner, name = {
             "flush": (engine_of(store), "flush"),
-            "linger": (producer, "_seal_all"),
+            "linger": (producer._buffer, "seal_all"),
             "heartbeat": (engine_of(store).member_files, "beat"),
             "acknowledge": (queue._acquisitions.member, "exchange"),
         }[task]

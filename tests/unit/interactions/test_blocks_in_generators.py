@@ -22,7 +22,7 @@ def run_in_new_contexts(generator: Iterator[object]) -> None:
 
 
 @pytest.mark.parametrize("form", ["with", "contextmanager", "ExitStack"])
-def test_a_generator_stays_in_its_transaction(store: Store, form: str) -> None:
+def test_a_generator_that_is_resumed_elsewhere_stores_nothing(store: Store, form: str) -> None:
     counts = table_of(store)
 
     @contextmanager
@@ -40,14 +40,15 @@ def test_a_generator_stays_in_its_transaction(store: Store, form: str) -> None:
                 with pytest.raises(TransactionStateError):
                     counts.append(0, key="a")
 
-    run_in_new_contexts(count())
+    with pytest.raises(TransactionStateError, match="another context"):
+        run_in_new_contexts(count())
 
-    assert value_of(counts.get("a")) == 3
+    assert counts.get("a") is None
     assert not may_be_enclosed()
 
 
 @pytest.mark.real_time
-def test_an_async_generator_stays_in_its_transaction(store: Store) -> None:
+def test_an_async_generator_that_is_resumed_elsewhere_stores_nothing(store: Store) -> None:
     table_of(store)
 
     async def count(astore: aio.Store) -> AsyncIterator[object]:
@@ -67,9 +68,10 @@ def test_an_async_generator_stays_in_its_transaction(store: Store) -> None:
             while await Context().run(asyncio.ensure_future, anext(generator, "end")) != "end":
                 pass
 
-    asyncio.run(stream())
+    with pytest.raises(TransactionStateError, match="another context"):
+        asyncio.run(stream())
 
-    assert value_of(table_of(store).get("a")) == 3
+    assert table_of(store).get("a") is None
 
 
 def test_autocommit_in_a_generator_does_not_reach_its_caller(store: Store) -> None:

@@ -21,13 +21,14 @@ def values(topic: Any) -> list[Any]:
     return [record.value for record in topic.read()]
 
 
-def test_a_block_may_end_in_another_context(store: Store) -> None:
+def test_a_block_that_ends_in_another_context_frees_the_first(store: Store) -> None:
     log = store.topic("log")
     tx = store.transaction()
     first_context = copy_context()
 
     first_context.run(tx.__enter__)
-    copy_context().run(tx.__exit__, None, None, None)
+    with pytest.raises(TransactionStateError, match="another context"):
+        copy_context().run(tx.__exit__, None, None, None)
     first_context.run(log.append, b"free")
 
     assert values(log) == [b"free"]

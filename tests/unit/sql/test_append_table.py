@@ -162,7 +162,7 @@ def test_an_interrupted_commit_may_be_stored(store: kafkalite.Store, monkeypatch
         raise KeyboardInterrupt
 
     topic = store.topic("t")
-    monkeypatch.setattr(topic, "_append_many_outcome", interrupt)
+    monkeypatch.setattr("kafkalite.api.writing.appends.outcome_of_many", interrupt)
     with pytest.raises(KeyboardInterrupt, match=r"first 0 rows .* next 2 may"):
         topic.append_table(pa.table({"a": [1, 2]}))
     assert len(values(store)) == 2
