@@ -19,6 +19,7 @@ Modules:
     connecting      opens a store
     store           `Store`
     context         the state that a store shares with its objects
+    twins           ties each class to its blocking twin, and completes its docstrings
     forwarding      turns a blocking method into a coroutine method
     admin           the administrative calls
     topic           `Topic`

@@ -4,11 +4,13 @@ from typing import Any
 
 import kafkalite  # Annotations use its lazy names, so that `get_type_hints` works without eager imports.
 from kafkalite.aio.forwarding import in_thread
+from kafkalite.aio.twins import twin_of
 from kafkalite.api import admin as sync
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.system.loop.threads import MAINTENANCE
 
 
+@twin_of(sync.Admin)
 class Admin(metaclass=AnswersHabits):
     """The administration of a store, available as `store.admin`: users, ACLs, groups, brokers and statistics.
 
@@ -66,10 +68,7 @@ class Admin(metaclass=AnswersHabits):
     async def copy_permissions(self, source: "kafkalite.aio.Store") -> None:
         """Set the mode, group and owner of this store's files to those of another store.
 
-        Call this before copying records, so that the copy is no more accessible than the original.
-
-        Args:
-            source: The store to match. Nothing happens unless both stores are files or directories.
+        The rest is as in `kafkalite.Admin.copy_permissions`.
         """
         admin = self._checked_sync()
         await self._context.threads.call(lambda: admin.copy_permissions(source._sync), MAINTENANCE)

@@ -19,6 +19,7 @@ from typing import Any, Literal, Self, TypeVar
 from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
+from kafkalite.aio.twins import twin_of
 from kafkalite.api import consumer_group as sync
 from kafkalite.api import rules
 from kafkalite.api.batches import RecordBatch
@@ -46,6 +47,7 @@ _GetEnds = Callable[[], Ends]
 
 
 @accepts_numpy
+@twin_of(sync.ConsumerGroup)
 class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     """A member of a consumer group, created by `Store.consumer_group`.
 
@@ -66,9 +68,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
     Canceling a task does not stop a call that it has started, unless the method says otherwise.
 
-    Attributes:
-        group_id: The group id.
-        settings: The member's settings, including defaults.
+    Its arguments and errors are as in `kafkalite.ConsumerGroup`.
     """
 
     def __init__(
@@ -123,15 +123,9 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     async def join(self) -> None:
         """Join the group, as entering the block does. Does nothing if already joined.
 
-        If the task is canceled, the member leaves the group again.
+        The rest is as in `kafkalite.ConsumerGroup.join`.
 
-        Raises:
-            UnknownTopicError: A subscribed topic or the dead letter topic does not exist.
-            ConfigError: The group subscribes to its own dead letter topic, or that topic is compacted or has a lower
-                `max_message_bytes` than one that the group reads.
-            FencedMemberError: The member was fenced while joining.
-            UnsupportedError: Over `kafka://`, the assignor is a function, or the broker does not offer `group_protocol`
-                with this assignor.
+        If the task is canceled, the member leaves the group again.
         """
         self._context.check_open()
         self._loop = asyncio.get_running_loop()
@@ -179,23 +173,12 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     ) -> AsyncIterator[Record[K, V]]:
         """Read records from this member's partitions. Requesting the next record confirms the previous one.
 
-        Canceling a task that is waiting on the iterator does not skip any record.
+        The rest is as in `kafkalite.ConsumerGroup.records`.
 
-        Args:
-            until: "end" stops after the records that are visible at the time of the call, according to
-                `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
-                for new records.
-            max_records: Stop after this many records. `None` means no limit.
-            timeout: Stop after this many seconds without a record. `None` waits forever.
+        Canceling a task that is waiting on the iterator does not skip any record.
 
         Returns:
             An asynchronous iterator of records, ordered within each partition.
-
-        Raises:
-            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The record is
-                not confirmed, so it comes again. To get past it, use `on_error="skip"`, `dead_letter` or `seek`.
-            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
-            ConfigError: An argument is invalid.
         """
         self._context.check_open()
         sync._check_reading(until, max_records, timeout)
@@ -211,34 +194,12 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     ) -> AsyncIterator[RecordBatch[K, V]]:
         """Read batches from this member's partitions. Requesting the next batch confirms the previous one.
 
-        If your loop over a batch or its columns is left early, only the records before its current one are confirmed,
-        and the rest comes again, as in `poll`. A new iterator confirms nothing of an earlier iterator's batch.
-
-        With `max_records` and `max_wait`, this is the safe way to collect records for a bulk insert. Records that you
-        collect in a list of your own are confirmed before you have written them.
+        The rest is as in `kafkalite.ConsumerGroup.batches`.
 
         Canceling a task that is waiting on the iterator does not skip any record.
 
-        Args:
-            until: "end" stops after the records that are visible at the time of the call, according to
-                `isolation_level`, or after their replacements if compaction removes them first. `None` keeps waiting
-                for new records.
-            timeout: Stop after this many seconds without a record. `None` waits forever.
-            max_records: The size of a full batch (`max.poll.records`). With `None`, batches come as they are stored or
-                fetched, or have up to `max_poll_records` if there is a `max_wait`.
-            max_wait: Seconds that a partition's records may wait for their batch to become full. Meanwhile they stay in
-                the topic. With `until="end"`, the last batch does not wait.
-
         Returns:
             An asynchronous iterator of batches. Each has consecutive records of one partition.
-
-        Raises:
-            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The record is
-                not confirmed, so it comes again. To get past it, use `on_error="skip"`, `dead_letter` or `seek`.
-            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
-            ConfigError: An argument is invalid.
-            UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
-                starts again. For a peek such as `any(…)`, use `batch[:]`. To retry without a limit, use `records`.
         """
         self._context.check_open()
         sync._check_reading(until, None, timeout)
@@ -261,25 +222,9 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     async def poll(self, timeout: float | None = 1.0, *, max_records: int | None = None) -> list[Record[K, V]]:
         """Fetch the next records, and confirm those returned by the previous call.
 
-        If an exception or `break` has ended your loop over that list, only the records before its current one are
-        confirmed, and the rest comes again. Of several loops, the furthest decides. Without any, all are confirmed.
+        The rest is as in `kafkalite.ConsumerGroup.poll`.
 
         If the task is canceled, no record is skipped: the next call returns any that were fetched.
-
-        Args:
-            timeout: Seconds to wait for the first record. `None` waits forever.
-            max_records: The maximum number of records to return. `None` uses `max_poll_records`.
-
-        Returns:
-            Records from a single partition, in order. The list is empty after a timeout or `stop()`.
-
-        Raises:
-            DeserializationError: A record does not match the topic's types, and `on_error` is "raise". The record is
-                not confirmed, so it comes again. To get past it, use `on_error="skip"`, `dead_letter` or `seek`.
-            OffsetOutOfRangeError: A position is out of range, and `auto_offset_reset` does not allow resetting it.
-            ConfigError: An argument is invalid.
-            UsageError: Loops were left at the same record five times in a row. Nothing was confirmed, and the count
-                starts again. For a peek such as `any(…)`, use `batch[:]`. To retry without a limit, use `records`.
         """
         check_timeout(timeout)
         self._closer.check_open()
@@ -332,20 +277,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     ) -> None:
         """Store this process's earlier sends, then commit offsets and wait for the result (Kafka's `commitSync`).
 
-        Args:
-            offsets: The next offset to read, by partition. `None` commits all delivered records, including the
-                in-flight one. After `poll` or `batches`, that is the whole batch, unless your loop over it was left
-                early: then it is the records before that loop's current one. The same holds inside a loop, until it is
-                at the last record.
-            metadata: Strings to store with `offsets`, by partition.
-
-        Raises:
-            FencedMemberError: This member does not own all the partitions, or lost one after its records were
-                delivered. Nothing was committed.
-            TransactionStateError: An open transaction controls this member's offsets, or the call is inside a loop over
-                a batch that is not the last one.
-            DeliveryError: An earlier send of this process has failed, and its error was not taken.
-            KafkaTimeoutError: Earlier sends were not stored within 30 s, or the broker did not respond in time.
+        The rest is as in `kafkalite.ConsumerGroup.commit`.
         """
         group = self._checked_sync()
         # If this task is canceled, it leaves its loop over the batch, maybe before the thread begins the commit.
@@ -370,13 +302,9 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     async def pause(self, partitions: Iterable[TopicPartition]) -> None:
         """Suspend delivery from partitions until `resume` is called. They remain assigned to this member.
 
+        The rest is as in `kafkalite.ConsumerGroup.pause`.
+
         Canceling the task does not stop the operation.
-
-        Args:
-            partitions: The partitions to pause.
-
-        Raises:
-            FencedMemberError: A partition is not assigned to this member.
         """
         group = self._checked_sync()
         await self._call_queue.call(partial(group.pause, list(partitions)))
@@ -384,13 +312,9 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     async def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
 
+        The rest is as in `kafkalite.ConsumerGroup.resume`.
+
         Canceling the task does not stop the operation.
-
-        Args:
-            partitions: The partitions to resume. Those that are not paused are ignored.
-
-        Raises:
-            FencedMemberError: A partition is not assigned to this member.
         """
         group = self._checked_sync()
         await self._call_queue.call(partial(group.resume, list(partitions)))

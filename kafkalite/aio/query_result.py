@@ -10,6 +10,7 @@ from typing import Final
 
 from kafkalite.aio.forwarding import in_own_thread
 from kafkalite.aio.iteration import ThreadFeed
+from kafkalite.aio.twins import twin_of
 from kafkalite.api import query_result as sync
 from kafkalite.api import rules
 from kafkalite.api.enclosing import may_be_enclosed
@@ -19,6 +20,7 @@ ROWS_PER_FETCH: Final = 1000
 """Rows that the thread takes at one time. With EMIT CHANGES it takes one, as it may have to wait for the next."""
 
 
+@twin_of(sync.QueryResult)
 class QueryResult(AsyncIterator[sync.Row]):
     """The result of `Store.sql`. Iterate over its rows or convert it to a table, while the store is open.
 
@@ -29,9 +31,7 @@ class QueryResult(AsyncIterator[sync.Row]):
     Canceling a task that is waiting for the next row does not skip any row. Conversions and exports run in a thread,
     and canceling the task does not interrupt them.
 
-    Attributes:
-        is_endless: Whether the query has EMIT CHANGES, and therefore waits for new records.
-        may_retract: Whether a row can be `deleted`, because the streaming query has HAVING or reads a table.
+    Its arguments and errors are as in `kafkalite.QueryResult`.
     """
 
     __reduce__ = refuse_pickling("QueryResult")

@@ -18,6 +18,7 @@ from typing import Literal, Self, TypeVar
 from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
+from kafkalite.aio.twins import twin_of
 from kafkalite.api import rules
 from kafkalite.api import share_group as sync
 from kafkalite.api.groups.closer import Closer
@@ -35,6 +36,7 @@ T = TypeVar("T")
 
 
 @accepts_numpy
+@twin_of(sync.ShareGroup)
 class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     """A member of a share group: a job queue over topics (KIP-932).
 
@@ -57,8 +59,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
     Canceling a task does not stop a call that it has started, unless the method says otherwise.
 
-    Attributes:
-        group_id: The name of the group (`group.id`).
+    Its arguments and errors are as in `kafkalite.ShareGroup`.
     """
 
     def __init__(self, context: Context, group_id: str, make: Callable[[], sync.ShareGroup[K, V]]) -> None:
@@ -139,9 +140,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         A loop over the group in another task ends, and a `poll` that waits there returns an empty list. The record
         that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
 
-        Raises:
-            KafkaliteError: The acknowledgements could not be written. The member has left anyway, and the records will
-                be delivered again.
+        Its arguments and errors are as in `kafkalite.ShareGroup.close`.
         """
         if self._call_queue.is_closed:
             return  # The store is being closed, which also leaves the group.
@@ -183,22 +182,10 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     ) -> AsyncIterator[ShareRecord[K, V]]:
         """Iterate over the records as they become available. Requesting the next one accepts the previous one.
 
-        The record at which a previous iterator was left is released, which uses up one of its deliveries.
-
-        Args:
-            until: With "end", stop when all records that exist now are finished, by any member. That includes waiting
-                for records that other members hold or have delayed. With `None`, wait for new records.
-            max_records: Stop after this many records. `None` means no limit.
-            timeout: Stop after this many seconds without a record. `None` waits forever.
+        The rest is as in `kafkalite.ShareGroup.records`.
 
         Returns:
             An asynchronous iterator, which remains usable after it raises an error.
-
-        Raises:
-            ConfigError: An argument is not valid.
-            UnsupportedError: `until` is "end", and the store is an Apache Kafka cluster.
-            DeserializationError: Raised by the iterator in place of a record. Requesting the next one rejects it.
-            KafkaliteError: The iterator raises the other errors of `poll` too.
         """
         group = self._checked_sync()
         self._closer.check_open()
@@ -214,30 +201,11 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     async def poll(self, timeout: float | None = 1.0, *, max_records: int = 500) -> list[ShareRecord[K, V]]:
         """Accept the records of the previous `poll` that your loop has passed, and return more.
 
-        If an exception or `break` has ended that loop, the record at which it was left is released, and those that it
-        never reached are delivered again without using an attempt. A peek, such as `any(...)`, counts as such a loop,
-        so peek at `records[:]` instead. If there was no loop, all records are accepted. What you have accepted,
-        released or rejected yourself stays so.
-
-        A record that was delivered before is returned alone. Only those that were released with a delay may come
-        together with others, except in their last delivery.
-
-        Args:
-            timeout: Seconds to wait for the first record. `None` waits forever.
-            max_records: The maximum number of records to return (`max.poll.records`).
-
-        Returns:
-            The records. The list is empty after the timeout, or after `stop`.
+        The rest is as in `kafkalite.ShareGroup.poll`.
 
         Raises:
-            ConfigError: An argument is not valid.
-            DeserializationError: The next record cannot be deserialized. The next `poll` rejects it.
-            CorruptRecordError: A record batch is damaged. Its records are released.
-            InvalidRecordStateError: On Apache Kafka, the previous records took longer than the broker's locks last.
-            UnknownTopicError: One of the group's topics, or its dead letter topic, was deleted.
             ConcurrentUseError: Another task is requesting records from this member.
             ClosedError: The member is closed, or is used outside its `async with` block.
-            ForkedError: The member belongs to the parent process.
         """
         group = self._checked_sync()
         self._closer.check_open()
@@ -263,57 +231,28 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     def accept(self, record: Record[K, V]) -> None:
         """Mark a record as processed.
 
-        The acknowledgement is written within 100 ms, or by `commit`. If the process is killed before that, the record
-        is delivered again.
-
-        Args:
-            record: An in-flight record of this member.
-
-        Raises:
-            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
+        The rest is as in `kafkalite.ShareGroup.accept`.
         """
         self._checked_sync().accept(record)
 
     def release(self, record: Record[K, V], delay: float | timedelta = 0.0) -> None:
         """Have a record delivered again, to any member. At `max_delivery_count`, it is archived instead.
 
-        Args:
-            record: An in-flight record of this member.
-            delay: Seconds, or a `timedelta`, before the record is available again; at most one year. The delay survives
-                restarts, and holds up no other record. If retention would remove the record first, it goes to the dead
-                letter topic now, if there is one.
-
-        Raises:
-            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
-            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
-            UnsupportedError: `delay` is not 0, and the store is an Apache Kafka cluster.
+        The rest is as in `kafkalite.ShareGroup.release`.
         """
         self._checked_sync().release(record, delay)
 
     def defer(self, record: Record[K, V], delay: float | timedelta) -> None:
         """Have a record delivered again later, without counting this delivery: a rate limit is reached, for example.
 
-        A record can be deferred any number of times. Otherwise this is like `release`.
-
-        Args:
-            record: An in-flight record of this member.
-            delay: Seconds, or a `timedelta`, before the record is available again; at most one year.
-
-        Raises:
-            ConfigError: An argument is not valid, or `delay` is as long as the topic's `retention_ms`.
-            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
-            UnsupportedError: The store is an Apache Kafka cluster.
+        The rest is as in `kafkalite.ShareGroup.defer`.
         """
         self._checked_sync().defer(record, delay)
 
     def reject(self, record: Record[K, V]) -> None:
         """Archive a record that cannot be processed, and copy it to the dead letter topic if there is one.
 
-        Args:
-            record: An in-flight record of this member.
-
-        Raises:
-            InvalidRecordStateError: The record is not in flight for this member, or its lock has expired.
+        The rest is as in `kafkalite.ShareGroup.reject`.
         """
         self._checked_sync().reject(record)
 

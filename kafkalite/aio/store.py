@@ -27,6 +27,7 @@ from kafkalite.aio.reading import CheckedIterator
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
+from kafkalite.aio.twins import twin_of
 from kafkalite.api import rules, topic_reads
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
@@ -61,13 +62,15 @@ _Child = Producer | Transaction | ConsumerGroup[Any, Any] | ShareGroup[Any, Any]
 
 
 @accepts_numpy
+@twin_of(sync.Store)
 class Store(metaclass=AnswersHabits, built_from=sync.Store):
     """An open store, returned by `kafkalite.aio.connect`. The tasks of one event loop at a time may share it.
 
     Closing it closes the producers, transactions and groups created from it, and waiting iterators raise `ClosedError`.
 
     Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
-    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`. Like
+    the reads of a `Topic`, `read` and `sql` first store the sends that this process has buffered for their topics.
 
     Canceling a task does not stop a call that it has started, unless the method says otherwise.
     """
@@ -170,34 +173,9 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     ) -> Topic[Any, Any]:
         """Return a topic, creating it if necessary.
 
+        The rest is as in `kafkalite.Store.topic`.
+
         Canceling the task does not stop the operation.
-
-        Args:
-            name: The topic name: 1 to 249 of the characters `a-z A-Z 0-9 . _ -`.
-            key: The type or serde of keys; `bytes` by default. It applies to the returned handle. A topic that this
-                call creates records its format, such as "str" or "json", as `key_format` (except on Apache Kafka).
-                Writing keys of another format then raises `TopicSettingsError`. Bytes and custom serdes have no format.
-            value: The type or serde of values; `bytes` by default. Its format is recorded as `value_format`.
-            partitions: The number of partitions. `None` accepts an existing topic's count, and creates a new topic with
-                one. While such a topic is empty, the first call that passes a number sets the count, so it does not
-                matter which process starts first (except on Apache Kafka).
-            create: Whether to create the topic if it does not exist.
-            validate: Whether a write through this handle checks that each typed key and value reads back equal, and
-                raises `SerializationError` otherwise. `JSON`, `MSGPACK` and custom serdes are never checked.
-            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
-            **settings: Topic settings, such as `retention_ms`, `cleanup_policy`, `max_message_bytes` and `key_index`.
-                See "Topic settings" in the settings reference.
-
-        Returns:
-            A handle for appending to and reading from the topic.
-
-        Raises:
-            UnknownTopicError: The topic does not exist, and `create` is false or the store is read-only.
-            TopicSettingsError: The topic exists, and `partitions` or a setting that you passed differs from it.
-            InvalidTopicError: The name is invalid.
-            InvalidPartitionsError: `partitions` is out of range.
-            ConfigError: A setting or type is invalid, or the classes of a union cannot be told apart.
-            UnsupportedError: `key_index=True` was passed for Apache Kafka.
         """
         self._context.check_open()
 
@@ -226,31 +204,13 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     ) -> AsyncIterator[Record[Any, Any]]:
         """Read multiple topics without a consumer group.
 
-        It first stores this process's earlier sends to the topics. If that fails, it raises their error, except with
-        `until=None`.
+        The rest is as in `kafkalite.Store.read`.
 
         Canceling a task that is waiting for the next record does not skip any record.
-
-        Args:
-            topics: Topic handles or names. A topic passed by name has `bytes` keys and values.
-            start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
-                partition to offset, an aware `datetime`, or a `timedelta` before now. Partitions that a mapping lacks
-                are read from their beginning. If `until` is a mapping that lacks them too, they are not read.
-            until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
-                call, or `None` to keep waiting for new records. If compaction replaces unread records, "end" moves past
-                their replacements, so that no key is missed. Times select records by their timestamps, in whatever
-                order those are, so a read until a time scans to the end. With `None`, a time in `start` only finds
-                the first record.
 
         Returns:
             An asynchronous iterator of records, ordered within each partition. It behaves like the one from
             `Topic.read`.
-
-        Raises:
-            UnknownTopicError: A topic does not exist.
-            OffsetOutOfRangeError: `start` is outside a partition's offsets.
-            ConfigError: `topics` is a single topic instead of a sequence, or a position is invalid.
-            TransactionStateError: Inside a transaction, `until` is `None`, or the read would miss what that has sent.
         """
         self._context.check_open()
         if isinstance(topics, str | bytes | Topic):
@@ -276,39 +236,12 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     ) -> QueryResult:
         """Run an SQL query over topics with DuckDB: `SELECT item, count(*) FROM orders GROUP BY item`.
 
-        Each topic is a table. Its columns are the fields of its JSON values, plus `_key`, `_partition`, `_offset`,
-        `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
-        compacted topic contains the latest record of each key. The query sees the records that are visible at the time
-        of the call. It skips a stream's tombstones, unless it names `_is_tombstone`, `_value` or `_value_bytes`.
-        It first stores this process's earlier sends to its topics, and raises their error if that fails.
-
-        A query that ends in `EMIT CHANGES` or `EMIT FINAL` follows one topic indefinitely, and may join it with
-        compacted topics. Its rows are changes: see `Row.key` and `Row.deleted`.
-
-        As in ksqlDB, `CREATE STREAM … AS` and `CREATE TABLE … AS` store a persistent query, which writes its changes to
-        a topic exactly once while a `kafkalite.sql.QueryRunner` runs it. They take effect at the call, as does `DROP`.
-        `INSERT INTO topic SELECT … EMIT CHANGES` also runs the query while you iterate over its progress: the record
-        counts `read`, `written`, `late`, `failed` and `invalid`, and `lag` in offsets.
+        The rest is as in `kafkalite.Store.sql`.
 
         The query runs in a dedicated thread. Canceling the task does not interrupt that thread.
 
-        Args:
-            query: The SQL statement.
-            parameters: A sequence of values for `?` placeholders, or a mapping for `$name` placeholders.
-            topics: Handles whose types determine how their records are decoded. Other topics are decoded by their
-                `key_format` and `value_format`, or else as JSON.
-
         Returns:
             The result. Iterate over it with `async for`, or await `arrow()`, `df()` (pandas) or `pl()` (Polars).
-
-        Raises:
-            QueryError: The statement is invalid, or conflicts with an existing query.
-            UnknownTopicError: A streaming query names a topic that does not exist.
-            ConfigError: An option is invalid, or a persistent query would read its own results.
-            TopicSettingsError: `WITH (…)` has a setting that differs from the existing topic's, or the query would
-                write another format than its target records.
-            UnsupportedError: The `sql` extra is missing, or the statement is not supported.
-            TransactionStateError: The call, or the use of its result, is inside a transaction of this store.
         """
         self._context.check_open()
         handles = [handle_of(topic) for topic in topics]
@@ -327,16 +260,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         `linger_ms` defaults to 0, because records sent in the same event loop iteration already share a commit. The
         producer claims its `transactional_id` (KIP-98) when it is entered, or otherwise at its first transaction.
 
-        Args:
-            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
-            **settings: Producer settings, such as `linger_ms`, `batch_size`, `compression_type` and `transactional_id`.
-                See "Producer settings" in the settings reference.
+        Its arguments and errors are as in `kafkalite.Store.producer`.
 
         Returns:
             The producer. Close it, or use it with `async with`.
-
-        Raises:
-            ConfigError: A setting is unknown or invalid.
         """
         self._checked_sync()._handle.check_writable()
         explicit_settings = settings_table.given("producer", settings, config)
@@ -349,23 +276,11 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     def transaction(self, group: ConsumerGroup[Any, Any] | None = None) -> Transaction:
         """Create a transaction without a producer. Any number of threads and tasks may each have one open.
 
-        Inside its block, write with `Transaction.send`. A call that would bypass the transaction, such as
-        `Topic.append`, raises `TransactionStateError` unless it is inside `autocommit`.
-
-        A transaction takes no lock. Its commit raises `OffsetConflictError` if another writer has changed a key that
-        the block has read, or has appended to a partition that it has scanned. A read that cannot be checked, such as
-        SQL, is refused unless it is inside `autocommit`.
-
-        Args:
-            group: A consumer group member with `enable_auto_commit=False`. The transaction also commits the offsets of
-                the records that it has delivered (KIP-447). If the transaction aborts, they are delivered again.
+        The rest is as in `kafkalite.Store.transaction`.
 
         Returns:
             A transaction for one `async with` block, which commits when the block exits and aborts if the task is
             canceled inside it. See `Transaction` for its errors.
-
-        Raises:
-            ConfigError: `group` is not a consumer group.
         """
         self._context.check_open()
         transaction = Transaction(self._context, self._sync.transaction, group, self._shared_commits)
@@ -375,11 +290,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     def autocommit(self) -> "_Autocommit":
         """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
 
-        Inside the block, writes commit by themselves, and remain if the transaction is aborted. Reads see only what
-        is stored, and add no precondition. Outside a transaction, the block changes nothing.
-
-        In a generator, the block covers neither the generator's caller nor the asyncio tasks that it starts. A
-        `contextlib.contextmanager` does open it for its caller.
+        The rest is as in `kafkalite.Store.autocommit`.
 
         Returns:
             A context manager for one `with` or `async with` block.
@@ -441,25 +352,11 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         Callbacks are functions or coroutine functions, and run in the event loop as `callback(group, partitions)`
         (Kafka's `ConsumerRebalanceListener`). They may await the group's methods, such as `commit` and `seek`.
 
-        Args:
-            group_id: The group id (`group.id`).
-            topics: One or more topic handles, names, or compiled regular expressions that match whole names.
-            key: The type or serde of keys, for topics passed by name or pattern; `bytes` by default.
-            value: The type or serde of values, for topics passed by name or pattern; `bytes` by default.
-            on_assigned: Called after partitions are assigned to this member.
-            on_revoked: Called before this member releases partitions.
-            on_lost: Called for partitions that already belong to other members. Defaults to `on_revoked`.
-            config: Settings by their dotted Kafka names, as an alternative to `**settings`.
-            **settings: Group settings, such as `auto_offset_reset`, `enable_auto_commit`, `group_instance_id`,
-                `on_error` and `dead_letter`. See "Group settings" in the settings reference.
+        Its arguments and errors are as in `kafkalite.Store.consumer_group`.
 
         Returns:
             A member that joins the group when its `async with` block is entered. See `ConsumerGroup.join` for those
             errors.
-
-        Raises:
-            InvalidGroupIdError: The group id is invalid.
-            ConfigError: A setting, topic or callback is invalid.
         """
         self._checked_sync()._handle.check_writable()
 
@@ -504,29 +401,10 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         A new group starts at the first record. On Apache Kafka, limits that are set must equal those that the cluster
         applies to the group. Errors that require a lookup in the store are raised when the block is entered.
 
-        Args:
-            group_id: The name of the group (`group.id`).
-            topics: One or more topics of this store, or their names. A topic passed by name has `bytes` as values.
-            priority: Take the topics in the order listed: a record is delivered only if no earlier topic has one
-                available. Otherwise the topics take turns.
-            max_delivery_count: The number of deliveries after which a record is archived, 1 to 32767
-                (`group.share.delivery.count.limit`).
-            acquire_timeout_ms: Milliseconds after which a record that a loop still holds is delivered again, 1 to
-                3600000 (`share.record.lock.duration.ms`). With `None`, a live member keeps its records however long
-                they take, unless that setting was made on the group. Apache Kafka always applies its own limit.
-            dead_letter: An existing topic that receives a copy of each archived record (KIP-1191). With `None`,
-                entering the block creates `<group>.dead-letters` for them, or warns if it cannot. Apache Kafka keeps no
-                copies.
+        Its arguments and errors are as in `kafkalite.Store.share_group`.
 
         Returns:
             A member that joins the group when its `async with` block is entered.
-
-        Raises:
-            ConfigError: An argument is not valid. Entering raises it if `group_id` belongs to a consumer group.
-            UnknownTopicError: A topic does not exist.
-            StorePermissionError: The store is read-only, or an ACL denies access.
-            UnsupportedError: The store is an Apache Kafka cluster, and is older than 4.2, applies other limits, or
-                was passed `priority` or `dead_letter`.
         """
         self._checked_sync()._handle.check_writable()
         sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
@@ -566,30 +444,20 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     async def check(self, *, progress: Progress | None = None) -> CheckReport:
         """Verify the whole journal and compare the index with it. Other processes may keep writing.
 
+        The rest is as in `kafkalite.Store.check`.
+
         Canceling the task stops the check at its next progress report.
 
         Args:
             progress: Called in the event loop as `progress(done, total)`, counted in bytes. If it raises, the check
                 stops.
-
-        Returns:
-            A report. Test `report.ok`, or print it for details.
-
-        Raises:
-            StoreBusyError: In three attempts, appends needed the space of records that were still to be checked.
-            UnsupportedError: The store is a `kafka://` connection.
         """
         return await self._run_maintenance(progress, lambda relay: self._sync.check(progress=relay))
 
     async def backup(self, path: str | os.PathLike[str], *, progress: Progress | None = None) -> BackupReport:
         """Copy the whole store to a new location while it is in use.
 
-        The backup is a consistent snapshot: it contains everything that was visible at the time of the call, and each
-        later commit either entirely or not at all. It is closed cleanly, so it opens without recovery, even read-only.
-        Records are not verified; call `check()` on the backup for that.
-
-        Deleted records keep their space until they are copied. If appends need that space, the backup restarts. A crash
-        leaves `<path>-unfinished`, which the next backup removes.
+        The rest is as in `kafkalite.Store.backup`.
 
         Canceling the task stops the backup at its next progress report and removes its files.
 
@@ -598,26 +466,13 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
                 backup can also convert between the two layouts.
             progress: Called in the event loop as `progress(done, total)`, counted in bytes. If it raises, the backup
                 stops.
-
-        Returns:
-            The backup's path, segment count and size.
-
-        Raises:
-            StoreExistsError: `path` already exists.
-            StoreBusyError: Another backup to `path` is in progress, or appends took its space in three attempts.
-            StoreFullError: The destination disk is full.
-            StorePermissionError: The destination is not writable.
-            CorruptRecordError: A segment is missing or truncated.
-            StoreFailedError: A flush failed.
-            ConfigError: `path` is invalid.
-            UnsupportedError: The store is a `kafka://` connection.
         """
         return await self._run_maintenance(progress, lambda relay: self._sync.backup(path, progress=relay))
 
     async def compact(self, *, purge: bool = False, progress: Progress | None = None) -> CompactReport:
         """Apply retention, compact topics, merge small batches and reclaim disk space now, like the background cleaner.
 
-        Topics are compacted regardless of `min_cleanable_dirty_ratio`. Reads and writes continue in the meantime.
+        The rest is as in `kafkalite.Store.compact`.
 
         Canceling the task stops the cleaner at its next progress report. The next call continues from there.
 
@@ -627,16 +482,6 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
                 these files, unless the result has `problems`. Its `notes` say which keys remain until a `vacuum`.
             progress: Called in the event loop as `progress(done, total)`, counted in partitions, and then for a
                 purge in segments. If it raises, cleaning stops. It is not called on a `kafka://` connection.
-
-        Returns:
-            The number of records removed by retention and by compaction, the bytes freed, and any problems found.
-
-        Raises:
-            StoreBusyError: Another process is cleaning the store.
-            StoreFullError: The disk is full.
-            StoreFailedError: A flush failed.
-            NotLeaderError: `purge` was passed for a replica's files. Connect through `kafka://` instead.
-            UnsupportedError: The store is an Apache Kafka cluster.
         """
         return await self._run_maintenance(progress, lambda relay: self._sync.compact(purge=purge, progress=relay))
 
@@ -659,10 +504,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         Canceling the task does not stop it: the cancellation is raised after the store has closed. A second
         cancellation is raised immediately.
 
-        Raises:
-            DeliveryError: A producer has failed records that were not reported yet.
-            KafkaTimeoutError: A producer still has pending records after `delivery_timeout_ms`.
-            StoreFailedError: The final flush failed.
+        Its arguments and errors are as in `kafkalite.Store.close`.
         """
         if self._closing is not None:
             await outcome(self._closing)

@@ -28,6 +28,7 @@ from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.serializing import raw_handle, serialize_record, serialize_records
 from kafkalite.aio.task_sends import OptionalWait, SendFailure, let_errors_propagate
 from kafkalite.aio.topic import Topic, handle_of
+from kafkalite.aio.twins import twin_of
 from kafkalite.api import transaction as sync
 from kafkalite.api.options import ManyHeaders, TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
@@ -54,6 +55,7 @@ T = TypeVar("T")
 
 
 @accepts_numpy
+@twin_of(sync.Transaction)
 class Transaction(metaclass=AnswersHabits):
     """Records and consumer offsets that are committed atomically.
 
@@ -67,10 +69,13 @@ class Transaction(metaclass=AnswersHabits):
 
     - A read by key makes that key a precondition: `get`, and a topic's `tail`, `read` and `batches` with `key=` and the
       default `until`. It requires `key_index=True`, and sees the transaction's own records.
-    - A scan makes the ends of its partitions a precondition, unless the transaction only scans: `read`, `batches`,
-      `items`, `tail` and `to_arrow`. It is refused once the transaction has sent to that topic, and on Apache Kafka.
-      A scan up to explicit offsets is always allowed, and adds no precondition.
+    - A scan requires that its partitions gain no records and lose none to a deletion, unless the transaction only
+      scans: `read`, `batches`, `items`, `tail` and `to_arrow`. It is refused once the transaction has sent to that
+      topic, and on Apache Kafka. A scan up to explicit offsets is always allowed, and adds no precondition.
     - SQL, `Topic.scheduled` and reads with `until=None` cannot be checked, and are refused.
+
+    If the block raises an exception of your own while a key that it has read has changed, `OffsetConflictError` is
+    raised from that exception, because the block may have seen a state that never existed.
 
     Inside the block, other ways to write to the same store raise `TransactionStateError`. Inside
     `Store.autocommit`, nothing is refused or checked.
@@ -81,14 +86,7 @@ class Transaction(metaclass=AnswersHabits):
     A topic handle may come from any connection to the same file, or to the same cluster. That includes a blocking
     `kafkalite.Topic`, which a module can open at its top level.
 
-    Raises:
-        TransactionStateError: The block is inside another transaction of the same store.
-        OffsetConflictError: An expected offset did not match, or what was read has changed. Nothing was stored.
-        NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
-        FencedMemberError: The group member lost its partitions. Nothing was stored.
-        ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
-        OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have been
-            committed.
+    Its arguments and errors are as in `kafkalite.Transaction`.
     """
 
     def __init__(
@@ -255,34 +253,9 @@ class Transaction(metaclass=AnswersHabits):
     ) -> Coroutine[Any, Any, Record[Any, Any] | None]:
         """Look up the latest record of a key, and make it a precondition of the commit. Requires `key_index=True`.
 
-        It also sees the records that this transaction has sent. The store is read only once for each key, so reads are
-        repeatable. If another writer has changed the key by the time of the commit, the commit raises
-        `OffsetConflictError`, even if the key was absent or the transaction has sent nothing. Then run the transaction
-        again; its group delivers the same records again.
-
-        Inside the transaction's block, `Topic.get` does the same.
+        The rest is as in `kafkalite.Transaction.get`.
 
         If the task is canceled, the key may still become a precondition.
-
-        Args:
-            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
-            key: The key to look up.
-            partition: The partition to search. Pass it only if the record was sent to an explicit partition.
-
-        Returns:
-            The record, or `None` if the key has no record or its latest record is a tombstone. A record that this
-            transaction has sent has the offset -2, which adds no condition as `expected_key_offset`.
-
-        Raises:
-            TransactionStateError: The transaction is not open.
-            ConfigError: The key is `None`, as that of a record without a key.
-            TopicSettingsError: The topic has no key index, or another `key_format` than the handle.
-            OffsetConflictError: The topic's partitions have changed since this transaction first used it.
-            SerializationError: The key does not match the topic's type.
-            DeserializationError: The record does not match the topic's types.
-            UnknownTopicError: The topic does not exist.
-            UnknownPartitionError: The partition does not exist.
-            UnsupportedError: The store is an Apache Kafka cluster, which cannot check the precondition.
         """
         # The lookup starts now, or a `send` that is called later, as in `gather`, would overtake it.
         try:
@@ -330,39 +303,10 @@ class Transaction(metaclass=AnswersHabits):
     ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]:
         """Add a record to the transaction. If awaiting this raises, the transaction remains open without the record.
 
+        The rest is as in `kafkalite.Transaction.send`.
+
         The call itself adds the record. Canceling does not withdraw it, but a cancellation that leaves the block aborts
         the transaction.
-
-        Args:
-            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
-            value: The record's value. `None` is a tombstone, if the value type allows it.
-            key: The record's key. Required in a compacted topic.
-            partition: The partition. By default, it is chosen by the key's murmur2 hash, as in Kafka; records without a
-                key are spread over the partitions.
-            headers: Pairs of name and value, or a mapping. A `str` value is stored as UTF-8, and read as `bytes`.
-            timestamp_ms: Milliseconds since the Unix epoch. Defaults to now.
-            expected_end_offset: Fail the commit with `OffsetConflictError` unless the record gets this offset. Earlier
-                records in this transaction count toward it.
-            expected_key_offset: Fail the commit with `OffsetConflictError` unless the latest record of `key` before
-                this transaction has this offset, or with -1 unless there is none. Requires `key_index=True`.
-            delay: Seconds until the record is appended to the topic. Until then, it is stored in the schedule. Expected
-                offsets are checked when it is scheduled. The timestamp defaults to the due time.
-            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
-
-        Returns:
-            A future for the record's metadata, which completes when the transaction ends.
-
-        Raises:
-            TransactionStateError: The transaction is not open.
-            SerializationError: A key or value does not match the topic's type.
-            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
-            RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
-                `max_commit_bytes`.
-            InvalidRecordError: A record for a compacted topic has no key.
-            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
-            UnknownTopicError: The topic does not exist.
-            UnknownPartitionError: The partition does not exist.
-            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         return self._add(
             self._sync.send,
@@ -418,42 +362,10 @@ class Transaction(metaclass=AnswersHabits):
     ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
 
+        The rest is as in `kafkalite.Transaction.send_many`.
+
         The call itself adds the records. Canceling does not withdraw them, but a cancellation that leaves the block
         aborts the transaction.
-
-        Args:
-            topic: A topic handle, or the name of an existing topic. With a name, keys and values are `bytes`.
-            values: The records' values.
-            key: The key of all records.
-            keys: One key per value, instead of `key`.
-            partition: The partition for all records. By default, each record's key determines it.
-            timestamps_ms: One timestamp per value, in milliseconds since the Unix epoch. Defaults to now.
-            headers: One mapping for all records, or an iterable with one set of headers per value.
-            expected_end_offset: Fail the commit with `OffsetConflictError` unless the first record gets this offset.
-            expected_key_offset: Fail the commit with `OffsetConflictError` unless the key's latest record before this
-                transaction has this offset, or with -1 unless there is none. All records must have the same key.
-            delay: Seconds until the records are appended to the topic. Until then, they are stored in the schedule.
-                Expected offsets are checked when they are scheduled. The timestamp defaults to the due time.
-            deliver_at: The due time, as an aware `datetime`, instead of `delay`.
-            validate: Whether to check for oversized records, missing keys in a compacted topic, and negative or future
-                timestamps. Pass `False` to copy records that another topic has accepted, which also bypasses
-                interceptors. A broker still applies its own checks.
-
-        Returns:
-            A future for the records' offsets by partition, which completes when the transaction ends. Scheduled records
-            have no offsets yet.
-
-        Raises:
-            TransactionStateError: The transaction is not open.
-            SerializationError: A key or value does not match the topic's type.
-            TopicSettingsError: The topic has another `key_format` or `value_format` than the handle writes.
-            RecordTooLargeError: A record exceeds `max_message_bytes`, or the transaction would exceed
-                `max_commit_bytes`.
-            InvalidRecordError: A record for a compacted topic has no key.
-            InvalidTimestampError: A timestamp is too far in the future (`message_timestamp_after_max_ms`).
-            UnknownTopicError: The topic does not exist.
-            UnknownPartitionError: The partition does not exist.
-            UnsupportedError: An expected offset or a delay was passed for Apache Kafka.
         """
         return self._add(
             self._sync.send_many,
@@ -478,21 +390,10 @@ class Transaction(metaclass=AnswersHabits):
     ) -> Coroutine[Any, Any, None]:
         """Cancel a scheduled record when the transaction commits. With `send`, this moves a timer atomically.
 
-        Args:
-            topic: A topic handle, or the name of an existing topic.
-            schedule_id: The record's id. This transaction may have scheduled it, unless it was due at once.
-            missing_ok: Whether to commit even if the record was delivered or canceled first. By default, the commit
-                then raises `NotScheduledError`, and stores nothing.
+        The rest is as in `kafkalite.Transaction.cancel`.
 
         Returns:
             A coroutine that waits until the transaction has the cancellation, and raises the errors.
-
-        Raises:
-            TransactionStateError: The transaction is not open.
-            ConfigError: `schedule_id` is not a schedule id.
-            RecordTooLargeError: The transaction would exceed `max_commit_bytes`.
-            UnknownTopicError: The topic does not exist.
-            UnsupportedError: The store is an Apache Kafka cluster.
         """
         return self._add(self._sync.cancel, topic, None, schedule_id=schedule_id, missing_ok=missing_ok)
 
@@ -502,14 +403,10 @@ class Transaction(metaclass=AnswersHabits):
     def apply(self, function: Callable[[sync.Transaction], T]) -> Coroutine[Any, Any, T]:
         """Call a function that was written for the blocking API in a thread, as part of this transaction.
 
+        The rest is as in `kafkalite.Transaction.apply`.
+
         Args:
             function: It gets this transaction as a `kafkalite.Transaction`, and must not commit or abort it.
-
-        Returns:
-            What the function returns.
-
-        Raises:
-            TransactionStateError: The transaction is not open.
         """
         return self._queue_write(partial(self._sync.apply, function))
 
@@ -590,25 +487,12 @@ class Transaction(metaclass=AnswersHabits):
     ) -> Coroutine[Any, Any, None]:
         """Add a consumer's offsets to the transaction (`sendOffsetsToTransaction`, KIP-447).
 
-        Use this for a consumer other than the transaction's own `group`, whose offsets are included automatically.
+        The rest is as in `kafkalite.Transaction.send_offsets`.
 
         Canceling the task does not stop the operation.
 
-        Args:
-            offsets: The next offset to read, by partition.
-            group: The consumer's group id, member id and epoch.
-            metadata: Strings to store with the offsets, by partition.
-
         Returns:
             A coroutine that waits until the transaction has the offsets, and raises the errors.
-
-        Raises:
-            FencedMemberError: The member has left the group. The commit can also raise this.
-            StaleMemberEpochError: The member's epoch has changed. The commit can also raise this.
-            UnknownTopicError: A topic does not exist.
-            UnknownPartitionError: A partition does not exist.
-            TransactionStateError: The transaction is not open.
-            UnsupportedError: On Apache Kafka, the client library cannot represent this member.
         """
         if isinstance(offsets, Mapping):
             # The program may advance its offsets before the thread reads them.
@@ -618,17 +502,7 @@ class Transaction(metaclass=AnswersHabits):
     def require_free_space(self, fraction: float) -> None:
         """Make it a precondition of the commit that a part of the store remains free. This call does no I/O.
 
-        Use it for back pressure: new work is refused while there is still room to finish the accepted work. The commit
-        then raises `StoreFullError`, and stores nothing. Space that cleaning can reclaim counts as free, after a short
-        delay at most. It has no effect without `max_store_bytes`, on Apache Kafka, or if the commit writes nothing.
-
-        Args:
-            fraction: The part of the space that `max_store_bytes` allows for appends, from 0 to less than 1. Of
-                several calls, the largest applies.
-
-        Raises:
-            ConfigError: `fraction` is not in that range.
-            TransactionStateError: The transaction is not open.
+        The rest is as in `kafkalite.Transaction.require_free_space`.
         """
         self._check_open()
         self._sync.require_free_space(fraction)
@@ -638,23 +512,9 @@ class Transaction(metaclass=AnswersHabits):
     async def commit(self, timeout: float | None = None) -> None:
         """Commit the transaction before its block exits.
 
+        The rest is as in `kafkalite.Transaction.commit`.
+
         If the task is canceled, the commit runs to completion before the cancellation is raised.
-
-        Args:
-            timeout: Seconds to wait for the store. `None` uses the producer's `max_block_ms`.
-
-        Raises:
-            StoreBusyError: The store stayed locked for `timeout`. The transaction is still open, so you can retry.
-            StoreFullError: There is too little space, and nothing was stored. The transaction is still open: call
-                `commit` again, or `abort`. Otherwise, exiting the block raises `TransactionStateError`.
-            NotEnoughReplicasError: Too few replicas are in sync. The transaction is open, as after `StoreFullError`.
-            TransactionStateError: The transaction is not open.
-            OffsetConflictError: An expected offset did not match, or what was read has changed. Nothing was stored.
-            NotScheduledError: A record to cancel was delivered or canceled first. Nothing was stored.
-            FencedMemberError: The group member lost its partitions. Nothing was stored.
-            ProducerFencedError: A newer producer claimed the `transactional_id`. Nothing was stored.
-            OutcomeUnknownError: The flush failed or, over `kafka://`, the response was lost. The transaction may have
-                been committed.
         """
         self._check_open()
         self._is_open = False
@@ -672,10 +532,9 @@ class Transaction(metaclass=AnswersHabits):
     async def abort(self) -> None:
         """Abort the transaction before its block exits, and rewind its group to the committed offsets.
 
-        If the task is canceled, the abort runs to completion before the cancellation is raised.
+        The rest is as in `kafkalite.Transaction.abort`.
 
-        Raises:
-            TransactionStateError: The transaction is not open.
+        If the task is canceled, the abort runs to completion before the cancellation is raised.
         """
         self._check_open()
         self._is_open = False

@@ -170,7 +170,7 @@ def _sends_to_scan(call: Call) -> EarlierSends:
     """Return the sends that a read of a topic, or of a store's `topics`, could return."""
     arguments = call.arguments
     topics = arguments.get("topics")
-    if arguments.get("key", ...) is not ...:
+    if arguments.get("key", ...) is not ... and arguments.get("until", "end") is not None:
         earlier = _sends_of_key(call)
     elif isinstance(topics, Collection):
         earlier = write_order.sends_to(call.backend, [str(getattr(topic, "name", topic)) for topic in topics])

@@ -73,7 +73,8 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     an address can never connect. Closing a store closes the producers, transactions and groups created from it.
 
     Methods raise `ClosedError` once the store is closed, and `StorePermissionError` if they write to a read-only store
-    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`.
+    or an ACL denies access. Over `kafka://`, any call that contacts a broker can raise `KafkaTimeoutError`. Like
+    the reads of a `Topic`, `read` and `sql` first store the sends that this process has buffered for their topics.
     """
 
     def __init__(self, handle: Handle) -> None:
@@ -246,9 +247,6 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
     ) -> Iterator[Record[Any, Any]]:
         """Read multiple topics without a consumer group.
 
-        It first stores this process's earlier sends to the topics. If that fails, it raises their error, except with
-        `until=None`.
-
         Args:
             topics: Topic handles or names. A topic passed by name has `bytes` keys and values.
             start: Where to start: "earliest", "latest", an offset (when reading a single partition), a mapping of
@@ -307,7 +305,6 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         `_timestamp`, `_headers` and `_error`; `_value`, the whole value as text, is included if the query names it. A
         compacted topic contains the latest record of each key. The query sees the records that are visible at the time
         of the call. It skips a stream's tombstones, unless it names `_is_tombstone`, `_value` or `_value_bytes`.
-        It first stores this process's earlier sends to its topics, and raises their error if that fails.
 
         A query that ends in `EMIT CHANGES` or `EMIT FINAL` follows one topic indefinitely, and may join it with
         compacted topics. Its rows are changes: see `Row.key` and `Row.deleted`.
@@ -709,8 +706,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
 
         It makes one attempt to store this process's earlier sends, and proceeds without them if the store is full.
 
-        Deleted records keep their space until they are copied. If appends need that space, the backup restarts. A crash
-        leaves `<path>-unfinished`, which the next backup removes.
+        While a backup runs, the space of deleted records is not reused until the backup has copied them. If a full
+        store needs that space for appends, the backup restarts. A crash leaves `<path>-unfinished`, which the next
+        backup removes.
 
         Args:
             path: The destination, which must not exist. It selects a single file or a directory as in `connect`, so a
