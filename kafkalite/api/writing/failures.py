@@ -188,7 +188,7 @@ class FailureLog:
         self.kept: deque[FailedRecords] = deque()
         self.bytes = 0
         """The memory that `kept` takes."""
-        self._dropped: dict[type[BaseException], DroppedRecords] = {}
+        self.dropped: dict[type[BaseException], DroppedRecords] = {}
         self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._lock = mutex.RLock()
 
@@ -207,9 +207,9 @@ class FailureLog:
         with self._lock:
             while self.kept and self.bytes > max_bytes:
                 failure = self.kept[0]
-                dropped = self._dropped.get(type(failure.error))
+                dropped = self.dropped.get(type(failure.error))
                 if dropped is None or dropped.is_raised:
-                    dropped = self._dropped[type(failure.error)] = DroppedRecords(failure.error)
+                    dropped = self.dropped[type(failure.error)] = DroppedRecords(failure.error)
                 # The failure leaves only after it was counted, so that Ctrl-C cannot hide it.
                 failure.drop_records(dropped)
                 self.bytes -= self.kept.popleft().size
@@ -217,7 +217,7 @@ class FailureLog:
     def entries(self) -> list[Entry]:
         """Return the failures, oldest first."""
         with self._lock:
-            return [*self._dropped.values(), *self.kept]
+            return [*self.dropped.values(), *self.kept]
 
     def raised(self) -> set[Entry]:
         """Return what `flush` has raised so far. Each `flush` that is waiting when a batch fails raises its error."""

@@ -331,7 +331,7 @@ def test_an_abandoned_statement_in_a_reference_cycle_closes_its_producer(
     finally:
         gc.enable()
     assert [str(warning.message) for warning in recwarn if warning.category is ResourceWarning] == []
-    assert all(child._closed for child in store._handle.children if isinstance(child, kafkalite.Producer))
+    assert all(child._buffer.is_closed for child in store._handle.children if isinstance(child, kafkalite.Producer))
 
 
 def test_a_source_that_is_deleted_during_show_queries_has_no_lag(
