@@ -23,7 +23,8 @@ Modules:
     forwarding      turns a blocking method into a coroutine method
     admin           the administrative calls
     topic           `Topic`
-    iteration       the iterators of `read` and `batches`
+    reading         the iterators of `read` and `batches`
+    feeds           where an iterator's blocking reader runs
     query_result    the result of an SQL query
 
     producer        `Producer`
@@ -32,6 +33,7 @@ Modules:
     task_sends      what a send returns, and how its error reaches the program
 
     call_queue      runs the calls of a member or a transaction in order
+    member_queue    how a member joins, takes records and leaves
     transaction     `Transaction`
     consumer_group  `ConsumerGroup`
     share_group     `ShareGroup`
@@ -39,6 +41,7 @@ Modules:
 
 Terms:
 
+    *late send*           A send that cannot join its batch in the event loop, so that a thread repeats it.
     *raw handle*          A handle of a topic that takes raw keys and values, but has the formats of the program's
                           handle.
     *received*            Of a send's error: `await` has raised it, unless that has ended a task whose exception nothing
@@ -56,9 +59,9 @@ from typing import TYPE_CHECKING
 from kafkalite.aio.admin import Admin
 from kafkalite.aio.connecting import Connecting, connect
 from kafkalite.aio.consumer_group import ConsumerGroup
-from kafkalite.aio.iteration import BatchIterator, RecordIterator
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult
+from kafkalite.aio.reading import BatchIterator, RecordIterator
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.store import Store
 from kafkalite.aio.topic import Topic

@@ -12,7 +12,6 @@ them.
 
 import asyncio
 import contextlib
-import functools
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -25,9 +24,7 @@ from kafkalite.errors import ClosedError, ConcurrentUseError
 from kafkalite.runtime import mutex
 from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import forking
-from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import COMMITS, DedicatedThread, outcome
-from kafkalite.system.loop.waiting import NothingYet
 
 T = TypeVar("T")
 
@@ -187,40 +184,6 @@ class CallQueue:
         """Begin an exclusive call that cleans up after a cancellation. Does nothing if the store is closing."""
         with contextlib.suppress(ClosedError):
             self.begin(work, is_exclusive=True)
-
-    async def take(
-        self,
-        take: Callable[[float | None], T],
-        timeout: float | None,
-        put_back: Callable[[], object],
-        check_open: Callable[[], None],
-    ) -> T:
-        """Return the result of `take(seconds_left)`. While it raises `NothingYet`, wait in the loop and call it again.
-
-        If the task is canceled, `put_back` runs next, because no task received the records. `check_open` runs in the
-        loop before each call, which would otherwise wait until another task's `close` has finished.
-        """
-        deadline = Deadline(timeout)
-        callback = self._current_callback()
-        task_guard = self.task_guard if callback is None else callback.task_guard
-
-        with task_guard:
-            while True:
-                self._context.check_open()
-                check_open()
-                try:
-                    return await self.call(functools.partial(take, deadline.timeout()), is_exclusive=True)
-                except CANCELLED:
-                    self.begin_if_open(put_back)
-                    raise
-                except NothingYet as nothing_yet:
-                    interest = nothing_yet.interest
-                    is_ready = nothing_yet.ready
-                    retry_deadline = nothing_yet.deadline
-
-                # A connection has no logs to watch. There, the call itself has already waited for a moment.
-                if not self._context.is_remote:
-                    await self._context.wait_until(interest, is_ready, retry_deadline, self._pool)
 
     # In the runner
 

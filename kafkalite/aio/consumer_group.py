@@ -16,15 +16,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from functools import partial
 from typing import Any, Literal, Self, TypeVar
 
-from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
+from kafkalite.aio.member_queue import MemberQueue
 from kafkalite.aio.twins import twin_of
 from kafkalite.api import consumer_group as sync
 from kafkalite.api import rules
 from kafkalite.api.batches import RecordBatch
 from kafkalite.api.groups.batch_timer import BatchTimer
-from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.fetcher import Ends
 from kafkalite.api.groups.loops import PolledRecords
 from kafkalite.api.groups.session import Call
@@ -34,7 +33,7 @@ from kafkalite.model import Record, TopicPartition
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system.clock import Deadline, check_timeout
-from kafkalite.system.loop.threads import CALLBACKS, COMMITS, in_this_context, outcome
+from kafkalite.system.loop.threads import CALLBACKS, COMMITS, in_this_context
 from kafkalite.system.loop.waiting import nothing_yet
 
 T = TypeVar("T")
@@ -86,21 +85,16 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         on_assigned, on_revoked, on_lost = (
             self._wrap_callback(callback) if callable(callback) else callback for callback in callbacks
         )
-        # With `nothing_yet`, the member raises instead of sleeping in its thread, and `CallQueue.take` waits.
+        # With `nothing_yet`, the member raises instead of sleeping in its thread, and `MemberQueue.take` waits.
         self._sync: sync.ConsumerGroup[K, V] = sync.ConsumerGroup(
             context.store, group_id, subscription, settings, (on_assigned, on_revoked, on_lost), wait=nothing_yet
         )
 
         # A call that waits for a callback must not occupy a thread for commits, which that callback may need.
         pool = CALLBACKS if any(callbacks) else COMMITS
-        self._call_queue = CallQueue(context, f"member of group {group_id!r}", pool)
+        self._call_queue = MemberQueue(context, group_id, f"member of group {group_id!r}", pool)
         self._sync._session.sends.is_call_canceled = self._call_queue.has_canceled_call
-        self._closer = Closer(group_id, self._call_queue.current_task)
-        """Records which task closed the member.
-
-        In every other task, its `check_open` then raises `ClosedError`. Its `with` block suppresses that error and
-        `ConcurrentUseError` there, so that a request which is already running ends as if there were no more records.
-        """
+        self._closer = self._call_queue.closer
 
         self.group_id = group_id
         self.settings: Mapping[str, Any] = self._sync.settings
@@ -127,16 +121,8 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
         If the task is canceled, the member leaves the group again.
         """
-        self._context.check_open()
         self._loop = asyncio.get_running_loop()
-        self._closer.reset()
-
-        try:
-            await self._call_queue.call(self._sync.join, is_exclusive=True)
-        except CANCELLED:
-            # The cancellation does not stop the thread from joining, and `__aexit__` will not be called.
-            self._call_queue.begin_if_open(self._sync._close)
-            raise
+        await self._call_queue.join(self._sync.join, self._sync._close)
 
     async def close(self) -> None:
         """Leave the group and release its partitions. Calling it again does nothing.
@@ -147,16 +133,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         A loop over the group in another task ends, and a `poll` that waits there returns an empty list. The record
         that such a loop is processing will be delivered again; to let it finish, call `stop` instead.
         """
-        if self._call_queue.is_closed:
-            return  # The store is being closed, which also leaves the group.
-        leaving = self._call_queue.begin(self._sync._close, is_exclusive=True)
-
-        # End another task's loop quietly. If the whole store is closing, that loop raises `ClosedError` instead.
-        if not self._context.is_closed:
-            self._closer.record()
-            if self._call_queue.task_guard.is_in_use:  # A task is in the middle of a request for records.
-                self.stop()
-        await outcome(leaving)
+        await self._call_queue.leave(self._sync._close, self.stop)
 
     def stop(self) -> None:
         """Stop the iteration as if there were no more records. Safe to call from any task, thread or signal handler."""
@@ -230,19 +207,12 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         self._closer.check_open()
 
         records = await self._take(lambda seconds_left: self._sync.poll(seconds_left, max_records=max_records), timeout)
-        if records is None:
-            return PolledRecords()
-        return records
+        return PolledRecords() if records is None else records
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
         self._sync._fetcher.check_delivery()
-        with self._closer:
-            records = await self._call_queue.take(take, timeout, self._put_back, self._closer.check_open)
-            # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
-            self._closer.check_open()
-            return records
-        return None
+        return await self._call_queue.take(take, timeout, self._put_back)
 
     def _put_back(self) -> None:
         """Put back records that no task received, so that they are delivered next. Runs in a thread."""
@@ -306,8 +276,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
         Canceling the task does not stop the operation.
         """
-        group = self._checked_sync()
-        await self._call_queue.call(partial(group.pause, list(partitions)))
+        await self._call_queue.call(partial(self._checked_sync().pause, list(partitions)))
 
     async def resume(self, partitions: Iterable[TopicPartition]) -> None:
         """Resume delivery from paused partitions.
@@ -316,8 +285,7 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
         Canceling the task does not stop the operation.
         """
-        group = self._checked_sync()
-        await self._call_queue.call(partial(group.resume, list(partitions)))
+        await self._call_queue.call(partial(self._checked_sync().resume, list(partitions)))
 
     lag = in_call_queue(sync.ConsumerGroup.lag)
     members = in_call_queue(sync.ConsumerGroup.members)

@@ -45,7 +45,6 @@ def _forwarded[**P, T](method: Blocking[P, T], run: Callable[[Any, Callable[[], 
 
     @functools.wraps(method)
     async def forward(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        bound_method = getattr(self._checked_sync(), method.__name__)
-        return await run(self, functools.partial(bound_method, *args, **kwargs))
+        return await run(self, functools.partial(getattr(self._checked_sync(), method.__name__), *args, **kwargs))
 
     return forward

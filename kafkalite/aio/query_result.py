@@ -8,8 +8,8 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from kafkalite.aio.feeds import ThreadFeed
 from kafkalite.aio.forwarding import in_own_thread
-from kafkalite.aio.iteration import ThreadFeed
 from kafkalite.aio.twins import twin_of
 from kafkalite.api import query_result as sync
 from kafkalite.api import rules

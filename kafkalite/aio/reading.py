@@ -1,17 +1,23 @@
-"""What an asynchronous read does before it delivers records: it stores earlier sends, and counts in a transaction."""
+"""The asynchronous iterators of a read. They store earlier sends, and count in the transaction that consumes them."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
-from kafkalite.aio.context import Context
+from kafkalite.aio.context import RECORDS_PER_YIELD, Context
+from kafkalite.aio.feeds import Feed, ThreadFeed
 from kafkalite.api import enclosing
+from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
 from kafkalite.api.checked_reads import CheckedReader, OpenRead
 from kafkalite.api.enclosing import Scope, may_be_enclosed
-from kafkalite.backend.protocols import Reader, WouldWaitError
+from kafkalite.api.writing import write_order
+from kafkalite.backend.protocols import Fetched, Reader, WouldWaitError
+from kafkalite.model import Record
 from kafkalite.runtime import mutex
 from kafkalite.runtime.habits import refuse_pickling
+from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import outcome
 
 
@@ -50,27 +56,32 @@ class _SharedRead:
         checked_reader.count()
 
 
-class CheckedIterator(AsyncIterator[Any]):
-    """An iterator of records or batches whose read counts in each transaction that consumes it.
-
-    `kind` is the class of the iterator that does the reading. `apply_rules` applies those of the blocking method. If
-    that would wait, or with `in_thread`, the first request does so in a thread, and only then opens the reader.
-    """
+class _ReadIterator[T](AsyncIterator[T]):
+    """What the iterators of records and of batches share."""
 
     __reduce__ = refuse_pickling("reader")
+    _items = "records"
 
     def __init__(
         self,
-        kind: Callable[..., AsyncIterator[Any]],
         owner: Any,
         apply_rules: Callable[[], None],
         open_read: Callable[[], OpenRead],
         timeout: float | None = None,
         *,
         in_thread: bool = False,
+        may_block: bool = False,
         followed: Sequence[str] = (),
     ) -> None:
+        """`owner` is a topic or a store, and `followed` names the topics of a read without an end.
+
+        `apply_rules` applies those of the blocking method. If that would wait, or with `in_thread`, the first request
+        does so in a thread, and only then opens the reader. With `may_block`, even a local reader stays in a thread.
+        """
+        self._owner = owner
         self._context: Context = owner._context
+        self._timeout = timeout
+        self._followed = followed
         if not in_thread:
             try:
                 self._context.handle.attempt(apply_rules)
@@ -80,23 +91,87 @@ class CheckedIterator(AsyncIterator[Any]):
             open_read = partial(_open_after, apply_rules, open_read)
 
         self._read = _SharedRead(self._context, open_read, is_follower=bool(followed))
-        self._iterator = kind(owner, self._read.reader, timeout, in_thread=in_thread, followed=followed)
+        open_reader = partial(self._reader_of, self._read)
+        self._feed: Feed[Reader]
+        if may_block or self._context.is_remote:
+            self._feed = ThreadFeed(self._context, open_reader, is_lookup=not in_thread)
+        else:
+            self._feed = Feed(self._context, open_reader, in_thread=in_thread)
+
+    @staticmethod
+    def _reader_of(read: _SharedRead) -> Reader:
+        return read.reader()
 
     def __repr__(self) -> str:
-        return repr(self._iterator)
+        return f"<async iterator of {self._items} from {self._owner!r}>"
 
-    def __anext__(self) -> Awaitable[Any]:
-        # This is no coroutine, so that it costs little, and sees its caller's blocks even if another task awaits it.
+    def __anext__(self) -> Awaitable[T]:
+        # This is no coroutine, so that it sees its caller's blocks even if another task awaits it.
         if may_be_enclosed() and self._read.uncounted_scope():
             self._context.check_open()
             return self._next_after(self._context.begin(self._read.count))
-        return self._iterator.__anext__()
+        return self._next()
 
-    async def _next_after(self, counting: "Future[None]") -> Any:
+    async def _next_after(self, counting: "Future[None]") -> T:
         await outcome(counting)
-        return await anext(self._iterator)
+        return await self._next()
+
+    async def _next(self) -> T:
+        raise NotImplementedError
+
+    async def _take[D](self, decode: Callable[[Fetched], D]) -> D:
+        """Return the next batch, passed through `decode`. A follower first stores this process's sends, if it can."""
+        backend = self._context.backend
+        if write_order.has_sends(backend, self._followed):
+            sends = write_order.sends_to(backend, self._followed)
+            await self._context.threads.call(partial(sends.try_store, self._timeout))
+
+        deadline = Deadline(self._timeout)
+        return await self._feed.take(lambda reader: reader.take(decode, deadline.timeout()), self._timeout)
 
 
 def _open_after(apply_rules: Callable[[], None], open_read: Callable[[], OpenRead]) -> OpenRead:
     apply_rules()
     return open_read()
+
+
+class BatchIterator[K, V](_ReadIterator[RecordBatch[K, V]]):
+    """An asynchronous iterator of record batches, returned by `Topic.batches`.
+
+    Only one task at a time may wait on it. It can be used again after an error, and cancellation does not skip any
+    batch.
+    """
+
+    _items = "record batches"
+
+    @staticmethod
+    def _reader_of(read: _SharedRead) -> Reader:
+        return SplittingReader(read.reader())
+
+    async def _next(self) -> RecordBatch[K, V]:
+        batch = await self._take(decode_batch)
+        self._context.records_since_yield += len(batch)
+        return batch
+
+
+class RecordIterator[K, V](_ReadIterator[Record[K, V]]):
+    """An asynchronous iterator of records, returned by `read`, `items` and `tail`, or of the keys of `keys`.
+
+    Records are ordered within each partition. Only one task at a time may wait on the iterator. It can be used again
+    after an error, and cancellation does not skip any record.
+    """
+
+    _fetched_records: Iterator[Record[Any, Any]] = iter(())
+    _records_until_yield = RECORDS_PER_YIELD
+
+    async def _next(self) -> Record[K, V]:
+        # Yield to other tasks before taking the record, so that a cancellation cannot lose it.
+        self._records_until_yield -= 1
+        if not self._records_until_yield:
+            self._records_until_yield = RECORDS_PER_YIELD
+            await asyncio.sleep(0)
+
+        while True:
+            for record in self._fetched_records:  # This takes one record, without the cost of calling `next`.
+                return record
+            self._fetched_records = await self._take(decode_records)

@@ -45,11 +45,11 @@ def _serdes_of(topic: Topic[Any, Any] | str) -> tuple[BatchSerde[Any], BatchSerd
 def serialize_record(topic: Topic[Any, Any] | str, arguments: dict[str, Any]) -> dict[str, Any]:
     """Return the keyword arguments of `send` for the topic's raw handle."""
     key_serde, value_serde = _serdes_of(topic)
-    key = arguments["key"]
+    key = arguments.get("key")
     return arguments | {
         "value": value_serde.serialize(arguments["value"]),
         "key": None if key is None else key_serde.serialize(key),
-        "headers": header_tuple(arguments["headers"]),
+        "headers": header_tuple(arguments.get("headers", ())),
     }
 
 
@@ -57,9 +57,9 @@ def serialize_records(
     topic: Topic[Any, Any] | str, arguments: dict[str, Any], check: Callable[[int], None]
 ) -> dict[str, Any]:
     """Return the keyword arguments of `send_many` for the topic's raw handle. `check` is as in `bulk.read_all`."""
-    values, keys, headers, timestamps_ms = (arguments[name] for name in COLUMN_NAMES)
-    key = arguments["key"]
-    chunk = serialize_chunk(topic, bulk.columns_of(values, key, keys, headers, timestamps_ms), check)
+    _, keys, headers, timestamps_ms = map(arguments.get, COLUMN_NAMES)
+    key = arguments.get("key")
+    chunk = serialize_chunk(topic, bulk.columns_of(arguments["values"], key, keys, headers, timestamps_ms), check)
 
     serialized = arguments | dict(zip(COLUMN_NAMES, chunk[1:], strict=True))
     if key is not None:

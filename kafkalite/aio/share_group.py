@@ -15,13 +15,12 @@ from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
 from typing import Literal, Self, TypeVar
 
-from kafkalite.aio.call_queue import CANCELLED, CallQueue
 from kafkalite.aio.context import RECORDS_PER_YIELD, Context
 from kafkalite.aio.forwarding import in_call_queue
+from kafkalite.aio.member_queue import MemberQueue
 from kafkalite.aio.twins import twin_of
 from kafkalite.api import rules
 from kafkalite.api import share_group as sync
-from kafkalite.api.groups.closer import Closer
 from kafkalite.api.groups.loops import PolledRecords
 from kafkalite.backend import calls
 from kafkalite.errors import ClosedError, noted_on
@@ -29,7 +28,6 @@ from kafkalite.model import Record, ShareRecord
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.scalars import accepts_numpy
 from kafkalite.system.clock import check_timeout
-from kafkalite.system.loop.threads import outcome
 from kafkalite.system.loop.waiting import nothing_yet
 
 T = TypeVar("T")
@@ -67,13 +65,8 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         self._context = context
         self._create_sync = make
         self._sync: sync.ShareGroup[K, V] | None = None
-        self._call_queue = CallQueue(context, f"member of share group {group_id!r}")
-        self._closer = Closer(group_id, self._call_queue.current_task)
-        """Records which task closed the member.
-
-        In every other task, its `check_open` then raises `ClosedError`. Its `with` block suppresses that error and
-        `ConcurrentUseError` there, so that a request which is already running ends as if there were no more records.
-        """
+        self._call_queue = MemberQueue(context, group_id, f"member of share group {group_id!r}")
+        self._closer = self._call_queue.closer
         self.group_id = group_id
 
     def __repr__(self) -> str:
@@ -95,15 +88,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
     # Membership
 
     async def __aenter__(self) -> Self:
-        self._context.check_open()
-        self._closer.reset()
-
-        try:
-            await self._call_queue.call(self._enter)
-        except CANCELLED:
-            # The cancellation does not stop the thread from joining, and `__aexit__` will not be called.
-            self._call_queue.begin_if_open(self._leave)
-            raise
+        await self._call_queue.join(self._enter, self._leave)
         return self
 
     def _enter(self) -> None:
@@ -142,16 +127,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
 
         Its arguments and errors are as in `kafkalite.ShareGroup.close`.
         """
-        if self._call_queue.is_closed:
-            return  # The store is being closed, which also leaves the group.
-        leaving = self._call_queue.begin(self._leave, is_exclusive=True)
-
-        # End another task's loop quietly. If the whole store is closing, that loop raises `ClosedError` instead.
-        if not self._context.is_closed:
-            self._closer.record()
-            if self._call_queue.task_guard.is_in_use:  # A task is in the middle of a request for records.
-                self.stop()
-        await outcome(leaving)
+        await self._call_queue.leave(self._leave, self.stop)
 
     def stop(self) -> None:
         """Stop the running iteration or `poll`, or else the next one, as if there were no more records.
@@ -212,19 +188,12 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=Context):
         check_timeout(timeout)
 
         records = await self._take(lambda seconds_left: group.poll(seconds_left, max_records=max_records), timeout)
-        if records is None:
-            return PolledRecords()
-        return records
+        return PolledRecords() if records is None else records
 
     async def _take(self, take: Callable[[float | None], T], timeout: float | None) -> T | None:
         """Return the records that `take(seconds_left)` gets in a thread, or None if another task closes the group."""
         rules.apply(sync.ShareGroup.poll, self._checked_sync())
-        with self._closer:
-            records = await self._call_queue.take(take, timeout, self._withdraw, self._closer.check_open)
-            # If the member was closed meanwhile, these records go to other members, and must not be delivered here.
-            self._closer.check_open()
-            return records
-        return None
+        return await self._call_queue.take(take, timeout, self._withdraw)
 
     # Acknowledging
 

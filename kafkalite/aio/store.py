@@ -10,29 +10,28 @@ import re
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from kafkalite import config as settings_table
 from kafkalite.aio.admin import Admin
-from kafkalite.aio.consumer_group import Callback, ConsumerGroup
+from kafkalite.aio.consumer_group import ConsumerGroup
 from kafkalite.aio.context import Context
+from kafkalite.aio.feeds import ThreadFeed
 from kafkalite.aio.forwarding import in_thread
-from kafkalite.aio.iteration import RecordIterator, ThreadFeed
 from kafkalite.aio.producer import Producer
 from kafkalite.aio.query_result import QueryResult, with_columns
-from kafkalite.aio.reading import CheckedIterator
+from kafkalite.aio.reading import RecordIterator
 from kafkalite.aio.share_group import ShareGroup
 from kafkalite.aio.topic import Topic, handle_of
 from kafkalite.aio.transaction import Transaction
-from kafkalite.aio.twins import twin_of
+from kafkalite.aio.twins import twin_of, with_blocking_parameters
 from kafkalite.api import rules, topic_reads
 from kafkalite.api import share_group as sync_share_group
 from kafkalite.api import store as sync
-from kafkalite.api import topic as sync_topic
 from kafkalite.api.checked_reads import OpenRead
+from kafkalite.api.enclosing import Suspension
 from kafkalite.api.groups.subscription import given_group_settings, subscription
 from kafkalite.api.handle import DEFAULT_TIMEOUT
 from kafkalite.api.options import GroupOptions, ShareOptions, TopicOptions
@@ -159,40 +158,16 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     async def topic(
         self, name: str, *, key: type[K] | Serde[K], value: "TypeForm[V]", **options: Unpack[TopicOptions]
     ) -> Topic[K, V]: ...
-    async def topic(
-        self,
-        name: str,
-        *,
-        key: Any = None,
-        value: Any = None,
-        partitions: int | None = None,
-        create: bool = True,
-        validate: bool = True,
-        config: ConfigMapping | None = None,
-        **settings: Any,
-    ) -> Topic[Any, Any]:
+    @with_blocking_parameters
+    async def topic(self, name: str, **options: Any) -> Topic[Any, Any]:
         """Return a topic, creating it if necessary.
 
         The rest is as in `kafkalite.Store.topic`.
 
         Canceling the task does not stop the operation.
         """
-        self._context.check_open()
-
-        def open_topic() -> sync_topic.Topic[Any, Any]:
-            return self._sync.topic(
-                name,
-                key=key,
-                value=value,
-                partitions=partitions,
-                create=create,
-                validate=validate,
-                config=config,
-                **settings,
-            )
-
-        handle = await self._context.threads.call(open_topic)
-        return Topic(self, handle)
+        open_topic = partial(self._checked_sync().topic, name, **options)
+        return Topic(self, await self._context.threads.call(open_topic))
 
     topics = in_thread(sync.Store.topics)
     delete_topic = in_thread(sync.Store.delete_topic)
@@ -225,7 +200,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
 
         apply_rules = partial(rules.apply, sync.Store.read, self._sync, topics=handles, start=start, until=until)
         followed = [topic if isinstance(topic, str) else topic.name for topic in handles if until is None]
-        return CheckedIterator(RecordIterator, self, apply_rules, open_read, followed=followed)
+        return RecordIterator(self, apply_rules, open_read, followed=followed)
 
     async def sql(
         self,
@@ -287,7 +262,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         self._children.add(transaction)
         return transaction
 
-    def autocommit(self) -> "_Autocommit":
+    def autocommit(self) -> Suspension:
         """Let the calls in a `with` block bypass this store's enclosing transaction, as for a log or a rate limit.
 
         The rest is as in `kafkalite.Store.autocommit`.
@@ -295,7 +270,7 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
         Returns:
             A context manager for one `with` or `async with` block.
         """
-        return _Autocommit(self._sync.autocommit())
+        return Suspension(self._context.backend, is_autocommit=True)
 
     # Groups
 
@@ -334,19 +309,8 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     def consumer_group(
         self, group_id: str, topics: Sequence[Topic[Any, Any] | str | re.Pattern[str]], **options: Unpack[_GroupOptions]
     ) -> ConsumerGroup[Any, Any]: ...
-    def consumer_group(
-        self,
-        group_id: str,
-        topics: Any,
-        *,
-        key: Any = None,
-        value: Any = None,
-        on_assigned: Callback | None = None,
-        on_revoked: Callback | None = None,
-        on_lost: Callback | None = None,
-        config: ConfigMapping | None = None,
-        **settings: Any,
-    ) -> ConsumerGroup[Any, Any]:
+    @with_blocking_parameters
+    def consumer_group(self, group_id: str, topics: Any, **options: Any) -> ConsumerGroup[Any, Any]:
         """Create a member of a consumer group. The group divides the topics' partitions among its members.
 
         Callbacks are functions or coroutine functions, and run in the event loop as `callback(group, partitions)`
@@ -364,13 +328,12 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             topics = [topics]
         # `handle_of` would reject patterns. `subscription` validates whatever is not a topic handle.
         handles = [topic._sync if isinstance(topic, Topic) else topic for topic in topics]
-        group_subscription = subscription(handles, resolve_key(key), resolve(value))
-        explicit_settings = given_group_settings(settings, config)
-        callbacks = (on_assigned, on_revoked, on_lost)
+        subscribed = subscription(handles, resolve_key(options.pop("key", None)), resolve(options.pop("value", None)))
+        callbacks = (options.pop("on_assigned", None), options.pop("on_revoked", None), options.pop("on_lost", None))
+        config = options.pop("config", None)
+        settings = given_group_settings(options, config)
 
-        group: ConsumerGroup[Any, Any] = ConsumerGroup(
-            self._context, group_id, group_subscription, explicit_settings, callbacks
-        )
+        group: ConsumerGroup[Any, Any] = ConsumerGroup(self._context, group_id, subscribed, settings, callbacks)
         self._children.add(group)
         return group
 
@@ -386,16 +349,8 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
     def share_group(
         self, group_id: str, topics: Sequence[str | Topic[Any, Any]], **options: Unpack[_ShareOptions]
     ) -> ShareGroup[Any, Any]: ...
-    def share_group(
-        self,
-        group_id: str,
-        topics: Any,
-        *,
-        priority: bool = False,
-        max_delivery_count: int = 5,
-        acquire_timeout_ms: int | None = None,
-        dead_letter: str | Topic[Any, Any] | None = None,
-    ) -> ShareGroup[Any, Any]:
+    @with_blocking_parameters
+    def share_group(self, group_id: str, topics: Any, **options: Any) -> ShareGroup[Any, Any]:
         """Return a member of a share group: a job queue over topics (KIP-932).
 
         A new group starts at the first record. On Apache Kafka, limits that are set must equal those that the cluster
@@ -407,20 +362,13 @@ class Store(metaclass=AnswersHabits, built_from=sync.Store):
             A member that joins the group when its `async with` block is entered.
         """
         self._checked_sync()._handle.check_writable()
-        sync_share_group.check_settings(group_id, max_delivery_count, acquire_timeout_ms, priority)
+        dead_letter = options.pop("dead_letter", None)
+        sync_share_group.check_settings(group_id, **options)
         handles = [handle_of(topic) for topic in sync_share_group.topic_list(topics)]
-        dead_letter_handle = None if dead_letter is None else handle_of(dead_letter)
+        if dead_letter is not None:
+            options["dead_letter"] = handle_of(dead_letter)
 
-        def create_blocking_member() -> sync_share_group.ShareGroup[Any, Any]:
-            return self._sync.share_group(
-                group_id,
-                handles,
-                priority=priority,
-                max_delivery_count=max_delivery_count,
-                acquire_timeout_ms=acquire_timeout_ms,
-                dead_letter=dead_letter_handle,
-            )
-
+        create_blocking_member = partial(self._sync.share_group, group_id, handles, **options)
         group: ShareGroup[Any, Any] = ShareGroup(self._context, group_id, create_blocking_member)
         self._children.add(group)
         return group
@@ -557,22 +505,3 @@ class _ProgressRelay:
             progress(completed, total)
         except Exception as error:  # noqa: BLE001  (raised where the call is awaited)
             self.error = error
-
-
-class _Autocommit:
-    """The block of `Store.autocommit`. It never waits, so both `with` and `async with` work."""
-
-    def __init__(self, block: AbstractContextManager[None]) -> None:
-        self._block = block
-
-    def __enter__(self) -> None:
-        self._block.__enter__()
-
-    def __exit__(self, kind: object, error: object, traceback: object) -> None:
-        self._block.__exit__(None, None, None)
-
-    async def __aenter__(self) -> None:
-        self.__enter__()
-
-    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
-        self.__exit__(kind, error, traceback)

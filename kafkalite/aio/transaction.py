@@ -15,7 +15,6 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future, wait
-from datetime import datetime, timedelta
 from functools import cached_property, partial
 from inspect import markcoroutinefunction
 from types import TracebackType
@@ -28,9 +27,9 @@ from kafkalite.aio.forwarding import in_call_queue
 from kafkalite.aio.serializing import raw_handle, serialize_record, serialize_records
 from kafkalite.aio.task_sends import OptionalWait, SendFailure, let_errors_propagate
 from kafkalite.aio.topic import Topic, handle_of
-from kafkalite.aio.twins import twin_of
+from kafkalite.aio.twins import twin_of, with_blocking_parameters
 from kafkalite.api import transaction as sync
-from kafkalite.api.options import ManyHeaders, TxSendManyOptions, TxSendOptions
+from kafkalite.api.options import TxSendManyOptions, TxSendOptions
 from kafkalite.api.topic import Topic as BlockingTopic
 from kafkalite.api.writing.delivery import Delivery
 from kafkalite.backend.protocols import Commit
@@ -42,7 +41,7 @@ from kafkalite.errors import (
     TransactionStateError,
     noted_on,
 )
-from kafkalite.model import GroupMetadata, Headers, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
+from kafkalite.model import GroupMetadata, OffsetRanges, Raw, Record, RecordMetadata, TopicPartition
 from kafkalite.runtime import interrupts
 from kafkalite.runtime.habits import AnswersHabits
 from kafkalite.runtime.scalars import accepts_numpy
@@ -287,20 +286,8 @@ class Transaction(metaclass=AnswersHabits):
         self, topic: str, value: Raw, *, key: bytes | None = None, **options: Unpack[TxSendOptions]
     ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]: ...
     @markcoroutinefunction
-    def send(
-        self,
-        topic: Any,
-        value: Any,
-        *,
-        key: Any = None,
-        partition: int | None = None,
-        timestamp_ms: int | None = None,
-        headers: Headers = (),
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
-    ) -> Coroutine[Any, Any, Delivery[RecordMetadata]]:
+    @with_blocking_parameters
+    def send(self, topic: Any, value: Any, **options: Any) -> Coroutine[Any, Any, Delivery[RecordMetadata]]:
         """Add a record to the transaction. If awaiting this raises, the transaction remains open without the record.
 
         The rest is as in `kafkalite.Transaction.send`.
@@ -308,20 +295,7 @@ class Transaction(metaclass=AnswersHabits):
         The call itself adds the record. Canceling does not withdraw it, but a cancellation that leaves the block aborts
         the transaction.
         """
-        return self._add(
-            self._sync.send,
-            topic,
-            serialize_record,
-            value=value,
-            key=key,
-            partition=partition,
-            timestamp_ms=timestamp_ms,
-            headers=headers,
-            expected_end_offset=expected_end_offset,
-            expected_key_offset=expected_key_offset,
-            delay=delay,
-            deliver_at=deliver_at,
-        )
+        return self._add(self._sync.send, topic, serialize_record, value=value, **options)
 
     @overload
     def send_many(
@@ -344,22 +318,8 @@ class Transaction(metaclass=AnswersHabits):
         **options: Unpack[TxSendManyOptions],
     ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]: ...
     @markcoroutinefunction
-    def send_many(
-        self,
-        topic: Any,
-        values: Iterable[Any],
-        *,
-        key: Any = None,
-        keys: Iterable[Any] | None = None,
-        partition: int | None = None,
-        timestamps_ms: Iterable[int] | None = None,
-        headers: ManyHeaders | None = None,
-        expected_end_offset: int | None = None,
-        expected_key_offset: int | None = None,
-        delay: float | timedelta | None = None,
-        deliver_at: datetime | None = None,
-        validate: bool = True,
-    ) -> Coroutine[Any, Any, Delivery[OffsetRanges]]:
+    @with_blocking_parameters
+    def send_many(self, topic: Any, values: Any, **options: Any) -> Coroutine[Any, Any, Delivery[OffsetRanges]]:
         """Add many records to the transaction efficiently. If this raises an error, none of them is added.
 
         The rest is as in `kafkalite.Transaction.send_many`.
@@ -367,22 +327,8 @@ class Transaction(metaclass=AnswersHabits):
         The call itself adds the records. Canceling does not withdraw them, but a cancellation that leaves the block
         aborts the transaction.
         """
-        return self._add(
-            self._sync.send_many,
-            topic,
-            partial(serialize_records, check=self._sync._batches.check_room),
-            values=values,
-            key=key,
-            keys=keys,
-            partition=partition,
-            timestamps_ms=timestamps_ms,
-            headers=headers,
-            expected_end_offset=expected_end_offset,
-            expected_key_offset=expected_key_offset,
-            delay=delay,
-            deliver_at=deliver_at,
-            validate=validate,
-        )
+        serialize = partial(serialize_records, check=self._sync._batches.check_room)
+        return self._add(self._sync.send_many, topic, serialize, values=values, **options)
 
     @markcoroutinefunction
     def cancel(
@@ -564,6 +510,4 @@ async def _queued_result_of(queued_write: Future[Any]) -> Any:
 
 def _blocking_handle(topic: Any) -> Any:
     """Return what the blocking transaction takes for a topic of either API, or for a name."""
-    if isinstance(topic, BlockingTopic):
-        return topic
-    return handle_of(topic)
+    return topic if isinstance(topic, BlockingTopic) else handle_of(topic)

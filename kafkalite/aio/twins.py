@@ -29,9 +29,18 @@ def twin_of[C: type](blocking_class: type) -> Callable[[C], C]:
                 if name not in vars(blocking_class):
                     raise TypeError(f"aio.{cls.__name__}.{name} has no kind: add the method to the blocking class")
                 complete_docstring(member, vars(blocking_class)[name])
+                if callable(member) and hasattr(member, "has_blocking_parameters"):
+                    parameters = list(inspect.signature(vars(blocking_class)[name]).parameters.values())
+                    vars(member)["__signature__"] = inspect.signature(member).replace(parameters=parameters)
         return cls
 
     return decorate
+
+
+def with_blocking_parameters[F: Callable[..., Any]](method: F) -> F:
+    """Mark a method that passes its `**options` to its twin. `help()` then shows the twin's parameters."""
+    vars(method)["has_blocking_parameters"] = True
+    return method
 
 
 def complete_docstring(target: Any, blocking: Any) -> None:

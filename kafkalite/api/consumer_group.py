@@ -101,6 +101,8 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         """While `run` is running, this waits briefly until the pool has noticed a `stop`."""
 
         self._session = Session(self, store, group_id, subscription, self.settings, callbacks, wait)
+        self._stop_state = self._session
+        """Its `stop_requested` also stops the workers of `run`."""
         self._positions = Positions(self._session)
         self._fetcher = Fetcher(self._session, self._positions)
         self._transaction = TransactionOffsets(self._session, self._positions)
@@ -217,15 +219,6 @@ class ConsumerGroup[K, V](metaclass=AnswersHabits, built_from=Subscription):
         """
         self._session.stop()
         self._wait_for_pool()
-
-    @property
-    def _stop_requested(self) -> bool:
-        """Whether `stop` was called, which also stops the workers of `run`."""
-        return self._session.stop_requested
-
-    @_stop_requested.setter
-    def _stop_requested(self, value: bool) -> None:
-        self._session.stop_requested = value
 
     # Records
 

@@ -18,8 +18,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, Token
 from types import FrameType
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
+from kafkalite.backend.protocols import Backend
 from kafkalite.errors import TransactionStateError
 from kafkalite.runtime import generators
 from kafkalite.system import forking
@@ -44,19 +45,6 @@ on_next_entry: Final[dict[int, Callable[[], None]]] = {}
 
 Groups and readers deliver records without running Python code. This tells them when to start checking them.
 """
-
-
-class Backend(Protocol):
-    """What identifies the store of a `kafkalite.backend.protocols.Backend`."""
-
-    @property
-    def location(self) -> str: ...
-    @property
-    def identity(self) -> object: ...
-    @property
-    def is_remote(self) -> bool: ...
-    @property
-    def admin(self) -> Any: ...
 
 
 class Scope:
@@ -157,6 +145,12 @@ class Suspension:
         if may_be_enclosed():
             _set_context_blocks(tuple(block for block in _context_blocks() if block is not self))
             _announce_entry()
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        self.__exit__(kind, error, traceback)
 
     def is_active(self) -> bool:
         """Return True: a task that the block has started stays outside the scopes, even after the block's end."""

@@ -91,6 +91,8 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         self.group_id = config.group_id
 
         self._acquisitions = Acquisitions(self._backend, config, is_worker=is_worker)
+        self._stop_state = self._acquisitions
+        """Its `stop_requested` also stops the workers of `run`."""
         self._closer = Closer(config.group_id, threading.current_thread)
         self._leave_lock = mutex.RLock()
         self._busy = mutex.Lock()
@@ -195,15 +197,6 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         if self._acquisitions.is_usable:
             self._acquisitions.stop()
             self._wait_for_pool()
-
-    @property
-    def _stop_requested(self) -> bool:
-        """Whether `stop` was called, which also stops the workers of `run`."""
-        return self._acquisitions.is_stopped
-
-    @_stop_requested.setter
-    def _stop_requested(self, value: bool) -> None:
-        self._acquisitions.is_stopped = value
 
     def _check_open(self) -> None:
         if self._acquisitions.forks != forking.forks:
@@ -317,7 +310,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
             acquisitions.switch_to(Unacknowledged(is_poll=True))
 
             records: list[ShareRecord[K, V]] = []
-            while not acquisitions.is_stopped and len(records) < max_records:
+            while not acquisitions.stop_requested and len(records) < max_records:
                 acquired = acquisitions.take()
                 if acquired is None:
                     # A poll waits only for its first record.
@@ -336,7 +329,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
 
             # A `stop` stays in effect until a poll has reported it with an empty list.
             if not records:
-                acquisitions.is_stopped = False
+                acquisitions.stop_requested = False
                 return PolledRecords()
             return acquisitions.track(records)
 
@@ -372,7 +365,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
         """Write the acknowledgements, and return the undelivered records, so that other members can acquire them."""
         acquisitions = self._acquisitions
         iteration.is_over = True
-        acquisitions.is_stopped = False
+        acquisitions.stop_requested = False
         acquisitions.exchange_within(acquisitions.return_ready, deadline)
         # This raises `DeliveryError` if a send of this process has failed, and the program has ignored its error.
         acquisitions.sends.check()
@@ -391,7 +384,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
             acquisitions.switch_to(iteration.in_flight)
         acquisitions.confirm(is_poll=False)
 
-        if acquisitions.is_stopped or not iteration.remaining_count:
+        if acquisitions.stop_requested or not iteration.remaining_count:
             return None
         acquired = acquisitions.take()
         if acquired is None:
@@ -410,7 +403,7 @@ class ShareGroup[K, V](metaclass=AnswersHabits, built_from=ShareConfig):
     def _fetch(self, iteration: "IterationState", deadline: Deadline) -> bool:
         """Acquire more records, or wait for them. Return False if the iteration has to end."""
         acquisitions = self._acquisitions
-        if acquisitions.is_stopped or not iteration.remaining_count:
+        if acquisitions.stop_requested or not iteration.remaining_count:
             return False
 
         count = acquisitions.next_count()
@@ -668,7 +661,9 @@ class IterationState:
         self.is_over = False
 
 
-def check_settings(group_id: str, max_delivery_count: int, acquire_timeout_ms: int | None, priority: object) -> None:
+def check_settings(
+    group_id: str, max_delivery_count: int = 1, acquire_timeout_ms: int | None = None, priority: object = False
+) -> None:
     """Raise `InvalidGroupIdError` or `ConfigError` for settings that no share group can have."""
     check_group_id(group_id)
     if not isinstance(priority, bool):

@@ -6,9 +6,8 @@ A `wait` of None lets a reader sleep. asyncio passes its own, which leaves the w
 from collections.abc import Mapping, Sequence
 from functools import partial
 from types import EllipsisType
-from typing import Any, TypeGuard
+from typing import Any, NamedTuple, TypeGuard
 
-from kafkalite import config as config_table
 from kafkalite.api.checked_reads import (
     Extent,
     FollowerExtent,
@@ -40,6 +39,7 @@ from kafkalite.model import (
     Until,
 )
 from kafkalite.system import lifecycle
+from kafkalite.system.clock import check_timeout
 from kafkalite.system.wakeup import Wait
 
 _new_tuple = tuple.__new__
@@ -71,25 +71,42 @@ def open_keys(topic: TopicHandle, prefix: str | bytes | None) -> OpenRead:
     return OpenRead(reader, [reader.extent])
 
 
-def open_read(
-    topic: TopicHandle,
-    partition: int | None,
-    key: object,
-    start: Position,
-    until: Until,
-    timeout: float | None,
-    wait: Wait | None,
-    reverse: bool = False,
-) -> OpenRead:
-    """Choose and open the reader for the arguments of `read`. Here, a `key` of None means all keys."""
+class ReadRequest(NamedTuple):
+    """The arguments of `read` and `batches`."""
+
+    partition: int | None
+    key: Any
+    start: Position
+    until: Until
+    timeout: float | None
+    reverse: bool = False
+
+    def checked_key(self) -> Any:
+        """Raise `ConfigError` for what is wrong in any topic. Return the key to read, or None for all keys."""
+        key = key_filter(self.key)
+        check_timeout(self.timeout)
+        if type(self.reverse) is not bool:
+            raise ConfigError(f"reverse={self.reverse!r} is not valid: pass True or False")
+        if self.reverse and self.until is None:
+            raise ConfigError(
+                "reverse=True cannot follow a topic, because it starts at the end: omit until=None, or omit reverse"
+            )
+        return key
+
+
+def open_read(topic: TopicHandle, request: ReadRequest, wait: Wait | None) -> OpenRead:
+    """Choose and open the reader for the arguments of `read`."""
+    key = request.checked_key()
+    partition, _, start, until, timeout, reverse = request
     if timeout is not None and until is None and topic._backend.is_remote:
         # The timeout also limits the requests that opening a remote reader makes.
-        return calls.patiently(timeout, open_read, topic, partition, key, start, until, None, wait)
+        return calls.patiently(timeout, open_read, topic, request._replace(timeout=None), wait)
 
     open_offsets = _open_reversed if reverse else _open_offsets
     period = period_of(start, until, has_key=key is not None)
     if period is None:
         return open_offsets(topic, partition, key, start, until, wait)
+
     read = open_offsets(topic, partition, key, start, period.until, wait)
     return read._replace(reader=PeriodReader(read.reader, period.timestamps_ms, wait))
 
@@ -295,13 +312,6 @@ def resolve_scan(
     return source, [_new_tuple(ScanExtent, (topic, ranges, position, partition_count))]
 
 
-def end_offsets(topic: TopicHandle, isolation_level: str = "read_committed") -> dict[int, int]:
-    """Return where each partition ends."""
-    config_table.SETTINGS["group"]["isolation_level"].check(isolation_level)
-    snapshot = topic._backend.topics.read_bounds([topic._current_state()], None, isolation_level == "read_committed")
-    return {partition: end for partition, (_, end) in snapshot.by_topic[topic.name].items()}
-
-
 @lifecycle.call
 def bounds_of(topics: Sequence[TopicHandle]) -> dict[str, dict[int, tuple[int, int]]]:
     """For SQL and the command line: return `ReadBounds.by_topic` for topics of one store. This stores no sends."""
@@ -319,23 +329,11 @@ def key_filter[K](key: K | EllipsisType) -> K | None:
     """Return the key to read, or None if it was omitted. A key that is None by accident must not match all keys."""
     if key is None:
         raise ConfigError("key=None is not valid: pass a key, or omit the argument to read the records of all keys")
-    if isinstance(key, EllipsisType):
-        return None
-    return key
+    return None if isinstance(key, EllipsisType) else key
 
 
 def _is_offset(position: object) -> TypeGuard[int]:
     return type(position) is int and 0 <= position <= INT64_MAX
-
-
-def check_reverse(reverse: bool, until: Until) -> None:
-    """Raise `ConfigError` unless a read can have this direction."""
-    if type(reverse) is not bool:
-        raise ConfigError(f"reverse={reverse!r} is not valid: pass True or False")
-    if reverse and until is None:
-        raise ConfigError(
-            "reverse=True cannot follow a topic, because it starts at the end: omit until=None, or omit reverse"
-        )
 
 
 def check_tail(n: int) -> None:

@@ -78,7 +78,7 @@ class Lifetime:
             # This ends the thread quietly, even if it calls `run` in a loop.
             raise SystemExit(1)
 
-        if self._group._stop_requested:
+        if self._group._stop_state.stop_requested:
             _log.warning("the pool of group %r does not start: stop() was called before run()", self._group.group_id)
         return self
 
@@ -90,7 +90,7 @@ class Lifetime:
     def _unregister(self) -> None:
         _running.discard(self)
         self._finalizer.cancel()
-        self._group._stop_requested = False
+        self._group._stop_state.stop_requested = False
         self._group._wait_for_pool = do_nothing
         self.has_noticed_stop = True
         self._finished.set()
@@ -101,7 +101,7 @@ class Lifetime:
         """Return whether the workers have to finish their in-flight records, and exit."""
         if _is_awaited_by_closing_loop(self._thread):
             self.end("its event loop is shutting down; call stop() before that", SystemExit(1))
-        return self._group._stop_requested or self._kill_deadline is not None
+        return self._group._stop_state.stop_requested or self._kill_deadline is not None
 
     def must_kill(self) -> bool:
         """Return whether the workers have run out of time for that."""
@@ -131,7 +131,7 @@ class Lifetime:
         if self._kill_deadline is not None:
             return
 
-        is_stopped = self._group._stop_requested
+        is_stopped = self._group._stop_state.stop_requested
         if self._is_finite and not is_stopped:
             self._interruption = interruption
         self._kill_deadline = clock.Deadline(GRACE_SECONDS)

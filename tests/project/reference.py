@@ -1007,6 +1007,8 @@ def _asyncio_class(name: str, value: type) -> str:
     blocking_methods = _methods(blocking_class)
     lists: dict[str, list[str]] = {"Awaited": [], "Iterated with `async for`": [], "Not awaited": []}
     for key, (node, member) in methods.items():
+        if hasattr(member, "has_blocking_parameters"):
+            node.args = blocking_methods[key][0].args
         lists[_how_it_is_used(node, member)].append(key)
     del lists["Awaited"]
     lists["Only in the blocking API"] = [key for key in blocking_methods if key not in _members(value)]

@@ -129,7 +129,7 @@ class Acquisitions:
         """The number of the last send that the pending acknowledgements wait for."""
         self.forks = forking.forks
         self.archived_count = 0
-        self.is_stopped = False
+        self.stop_requested = False
         self.in_flight = Unacknowledged()
         self.sleep: Wait | None = None
         """Replaces the backend's own way to sleep; asyncio sets one that raises."""
@@ -228,7 +228,7 @@ class Acquisitions:
 
     def stop(self) -> None:
         """Stop the running loop. This takes no lock, so a signal handler may call it."""
-        self.is_stopped = True
+        self.stop_requested = True
         self.member.wake()
 
     # Delivering
@@ -571,7 +571,7 @@ class Acquisitions:
             self.store_sends_to_topics(deadline.timeout())
             return True
         return self.member.wait(
-            ends, deadline, is_stopping=lambda: self.is_stopped or self._is_closed, sleep=self.sleep
+            ends, deadline, is_stopping=lambda: self.stop_requested or self._is_closed, sleep=self.sleep
         )
 
     def _flush_sends(self, deadline: Deadline) -> bool:

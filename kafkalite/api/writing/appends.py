@@ -5,16 +5,13 @@ second. The writer stores the outcome in the commit: its `error`, or in `offsets
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
 from kafkalite.api import enclosing, own_writes, rules
 from kafkalite.api.enclosing import may_be_enclosed
 from kafkalite.api.handle import DEFAULT_TIMEOUT, TopicHandle
-from kafkalite.api.options import ManyHeaders
 from kafkalite.api.writing import bulk
-from kafkalite.api.writing.delays import due_time
 from kafkalite.api.writing.pending_batch import NO_OFFSET
 from kafkalite.api.writing.pending_group import in_sent_order
 from kafkalite.api.writing.unstored_sends import unstored_sends
@@ -46,19 +43,13 @@ def prepare_one(
     timestamp_ms: int | None,
     expected_end_offset: int | None,
     expected_key_offset: int | None,
-    delay: float | timedelta | None,
-    deliver_at: datetime | None,
+    due_ms: int | None,
 ) -> tuple[Commit, int]:
     """Validate the arguments of `append`, after the serdes. Return its commit, and the record's partition."""
     state = topic._state
     if not topic._is_current(state):
-        _refresh(
-            topic,
-        )
+        _refresh(topic)
 
-    due_ms = None
-    if delay is not None or deliver_at is not None:
-        due_ms = due_time(delay, deliver_at, topic._handle.writer)
     partition, batch = topic._encoder.encode_one(
         value, key, partition, headers, timestamp_ms, expected_end_offset, due_ms
     )
@@ -111,19 +102,14 @@ def outcome_of_one(topic: TopicHandle, commit: Commit, partition: int) -> Record
 
 def prepare_many(
     topic: TopicHandle,
-    values: Iterable[Any],
-    key: object,
-    keys: Iterable[object] | None,
-    partition: int | None,
-    timestamps_ms: Iterable[int] | None,
-    headers: ManyHeaders | None,
-    expected_end_offset: int | None,
-    expected_key_offset: int | None,
-    delay: float | timedelta | None,
-    deliver_at: datetime | None,
+    columns: Sequence[Any],
+    key: object = None,
+    partition: int | None = None,
+    expected_end_offset: int | None = None,
+    expected_key_offset: int | None = None,
+    due_ms: int | None = None,
 ) -> Commit:
-    """Validate the arguments of `append_many`, and return its commit."""
-    columns: Sequence[Any] = bulk.columns_of(values, key, keys, headers, timestamps_ms)
+    """Validate the arguments of `append_many`, and return its commit. `columns` are from `bulk.columns_of`."""
     if bulk.has_lazy_column(columns):
         check_size = partial(check_commit_size, topic._handle.writer)
         with enclosing.reading_iterables(topic._backend):
@@ -131,12 +117,8 @@ def prepare_many(
     values, keys, header_column, timestamps_ms = columns
     state = topic._state
     if not topic._is_current(state):
-        _refresh(
-            topic,
-        )
+        _refresh(topic)
 
-    # `due_ms` is None without a delay, and 0 for records that are already due, which bypass the schedule.
-    due_ms = due_time(delay, deliver_at, topic._handle.writer)
     batches, raw_keys = topic._encoder.encode_many(
         values, keys, partition, header_column, timestamps_ms, expected_end_offset, due_ms
     )
@@ -195,20 +177,7 @@ def outcome_of_many(topic: TopicHandle, commit: Commit) -> OffsetRanges:
 def store_table(topic: TopicHandle, rows: Iterable[Any], store_types: Callable[[], None], *, is_in_memory: bool) -> int:
     """Commit the chunks of a table, and return the number of rows. `store_types` is called before the first commit."""
     commits: Iterable[Commit] = (
-        prepare_many(
-            topic,
-            chunk.values,
-            key=None,
-            keys=chunk.keys,
-            partition=None,
-            timestamps_ms=chunk.timestamps_ms,
-            headers=None,
-            expected_end_offset=None,
-            expected_key_offset=None,
-            delay=None,
-            deliver_at=None,
-        )
-        for chunk in rows
+        prepare_many(topic, (chunk.values, chunk.keys, None, chunk.timestamps_ms)) for chunk in rows
     )
     if is_in_memory:
         # Encode all of it first, so that nothing is stored if a row is invalid.

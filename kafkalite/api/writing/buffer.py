@@ -380,4 +380,4 @@ class SendBuffer:
 
     def call_back(self, call: Callable[[], object]) -> None:
         """Run a user's callback soon, in the thread for callbacks."""
-        self.queue.call_back(call)
+        self.queue.callbacks.submit(call)

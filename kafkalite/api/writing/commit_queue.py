@@ -67,7 +67,7 @@ class CommitQueue:
         self._committing = ProcessLock("producer's commit")
         """Held by the thread that commits to a local store."""
 
-        self._callbacks = Callbacks()
+        self.callbacks = Callbacks()
         self._outage = Outage("committing a producer's records")
         """Logs failed commits at a limited rate (`fail`), and the first success after them (`end`)."""
 
@@ -167,7 +167,7 @@ class CommitQueue:
                 f"more time, or {advice}"
             ) from error
 
-        self._callbacks.wait(deadline, has_unsubmitted=any(batch.has_callbacks for batch in queued_batches))
+        self.callbacks.wait(deadline, has_unsubmitted=any(batch.has_callbacks for batch in queued_batches))
 
     def _commit_queued(self) -> KafkaliteError | None:
         """Commit until the queue is empty, or return the first retriable error. The caller must hold `_committing`."""
@@ -287,16 +287,10 @@ class CommitQueue:
             self._outage.end()
         return retriable_error
 
-    # Callbacks
-
     def has_callbacks(self) -> bool:
         """Return whether a user's callback is still to return."""
         # A batch submits its callbacks before it leaves the queue, so in this order none is missed.
-        return any(batch.has_callbacks for batch in self.waiting()) or self._callbacks.are_pending()
-
-    def call_back(self, call: Callable[[], object]) -> None:
-        """Run a user's callback soon, in the thread for callbacks."""
-        self._callbacks.submit(call)
+        return any(batch.has_callbacks for batch in self.waiting()) or self.callbacks.are_pending()
 
 
 def _processed_by_writer(batches: Sequence[PendingBatch]) -> list[PendingBatch]:

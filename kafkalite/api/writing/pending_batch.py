@@ -67,39 +67,6 @@ class PendingBatch:
     A producer's batch is also a `Send` of `api.writing.unstored_sends`.
     """
 
-    __slots__ = (
-        "_indexes_by_token_id",
-        "_waiters",
-        "append",
-        "columns",
-        "count",
-        "encoder",
-        "expires",
-        "failure",
-        "has_callbacks",
-        "has_headers",
-        "has_outcome",
-        "holds_back_groups",
-        "is_done",
-        "is_scheduled",
-        "is_sealed",
-        "is_stuck",
-        "log_id",
-        "offsets",
-        "operation",
-        "owner",
-        "partition",
-        "producer_token",
-        "queued_size",
-        "refused_since",
-        "rows",
-        "send_owners",
-        "sender",
-        "size",
-        "topic",
-        "topic_name",
-    )
-
     def __init__(self, owner: BatchOwner, encoder: TopicEncoder[Any, Any], partition: int) -> None:
         self.owner = owner
         self.encoder = encoder
@@ -154,10 +121,7 @@ class PendingBatch:
         # Set the flag before counting: a sender that finds it clear after adding a row relies on being counted.
         self.is_sealed = True
         self.columns = columns
-        if columns:
-            self.count = len(columns.values)
-        else:
-            self.count = len(self.rows) // ROW
+        self.count = len(columns.values) if columns else len(self.rows) // ROW
 
     def sealed_columns(self) -> RawColumns:
         """Return the records of a sealed batch as columns."""

@@ -56,13 +56,9 @@ class TransactionBatches:
         """Ask the writer for `max_commit_bytes`. On a connection, this may block."""
         self.safe_bytes = self.writer.max_commit_bytes() - MAX_OVERHEAD
 
-    @lifecycle.call
-    def check_room_for_batches(self, record_bytes: int, batch_count: int) -> None:
-        """Like `check_room`, which allows for one new batch, but for records that form this many."""
-        self.check_room(record_bytes + (batch_count - 1) * MAX_OVERHEAD)
-
-    def check_room(self, added_bytes: int) -> None:
-        """Raise `RecordTooLargeError` unless there is room for this many more bytes, in a new batch."""
+    def check_room(self, added_bytes: int, batch_count: int = 1) -> None:
+        """Raise `RecordTooLargeError` unless there is room for this many more bytes, in new batches."""
+        added_bytes += (batch_count - 1) * MAX_OVERHEAD
         if self.bytes + added_bytes > self.safe_bytes and not self.backend.is_remote:
             self.look_up_limit()
         if self.bytes + added_bytes > self.safe_bytes:
@@ -139,15 +135,9 @@ class TransactionBatches:
 
     def record_count(self, log_id: int, encoder: TopicEncoder[Any, Any]) -> int:
         """Return how many records the batches so far will append to a partition."""
-        total = 0
-        for batch, _ in self.all:
-            if batch.topic is encoder.state and batch.log_id == log_id and not batch.is_scheduled:
-                if batch.count:
-                    total += batch.count
-                else:
-                    # A batch from `send` has no count until it is sealed, only `ROW` entries for each record.
-                    total += len(batch.rows) // ROW
-        return total
+        batches = [batch for batch, _ in self.all if batch.topic is encoder.state and batch.log_id == log_id]
+        # A batch from `send` has no count until it is sealed, only `ROW` entries for each record.
+        return sum(batch.count or len(batch.rows) // ROW for batch in batches if not batch.is_scheduled)
 
     def appends_to(self, topic: TopicState) -> bool:
         """Return whether the commit will append a record to a topic."""

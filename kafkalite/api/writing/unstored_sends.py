@@ -177,9 +177,9 @@ class UnstoredSends:
                 del self.by_topic[send.topic_name]
 
     def wait_for_outcomes(
-        self, sends: Sequence[Send], deadline: Deadline, gives_up: Callable[[Send], bool] = lambda _: False
+        self, sends: Sequence[Send], deadline: Deadline, gives_up: Callable[[Send, KafkaliteError], bool]
     ) -> Send | None:
-        """Wait until each send is stored or has failed. At the deadline, or for `gives_up`, return a pending one."""
+        """Wait until each send is stored or has failed. Return a pending one at the deadline, or if it `gives_up`."""
         # All sends stop lingering before the first wait, so that they can share a commit.
         for send in sends:
             send.stop_lingering()
@@ -189,8 +189,10 @@ class UnstoredSends:
                 # `within` applies the deadline to any request that the attempt makes to a server, too.
                 error = calls.within(deadline, send.try_store, deadline)
                 if error is not None and self.is_pending(send):
+                    if gives_up(send, error):
+                        return send
                     clock.sleep(min(RETRY_SECONDS, deadline.left()))
-                if (deadline.passed() or gives_up(send)) and self.is_pending(send):
+                if deadline.passed() and self.is_pending(send):
                     return send
         return None
 
@@ -319,11 +321,7 @@ class SendBarrier:
     def alert(self) -> None:
         """Make the member call `check`, and wake it if it is waiting."""
         self.needs_check = True
-        if self._wake is None:
-            return
-
-        wake = self._wake()
-        if wake is not None:
+        if wake := self._wake and self._wake():
             # Waking fails if another thread is closing the member's store and its memory maps.
             with suppress(KafkaliteError, ValueError):
                 wake()
@@ -386,7 +384,7 @@ class SendBarrier:
                     f"{_UNRELATED_SENDS}, so that the group can drain the store. Otherwise, free some space"
                 )
 
-    def _is_stuck(self, send: Send) -> bool:
+    def _is_stuck(self, send: Send, _error: object = None) -> bool:
         return send.is_stuck and self._backend is not None and goes_to(send, self._backend)
 
     def _is_program_continuing(self) -> bool:

@@ -56,8 +56,8 @@ def test_a_signal_ends_the_wait(open_store: Callable[..., Store], path: Path) ->
 DAEMONS = """
 import asyncio, atexit, threading, time
 atexit.register(time.sleep, 0.2)  # after the store is closed
-import kafkalite.aio.iteration
-kafkalite.api.following.MAX_SLEEP = kafkalite.aio.iteration.MAX_SLEEP = 60
+import kafkalite.aio.feeds
+kafkalite.api.following.MAX_SLEEP = kafkalite.aio.feeds.MAX_SLEEP = 60
 store = kafkalite.connect(":memory:")
 for key in range(20):
     threading.Thread(target=list, args=[store.topic("t", key=int).read(key=key, until=None)], daemon=True).start()

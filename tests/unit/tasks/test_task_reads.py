@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from kafkalite import Store
+from kafkalite.errors import TaskFailedError
 from kafkalite.tasks import TaskContext, Tasks
 from tests.unit.contract.kit import Table, table_of, value_of
 
@@ -135,6 +136,33 @@ def test_a_task_may_scan_and_read_keys_without_an_index(app: Tasks) -> None:
         assert list(log.read(key=b"a")) == []
 
     assert count_runs(app, work) == 1
+
+
+@pytest.mark.parametrize("read", ["scan", "scan after the send", "sql"])
+def test_a_task_runs_again_if_a_topic_that_it_scans_and_sends_to_has_grown(
+    app: Tasks, counts: Table, read: str
+) -> None:
+    counts.append(0, key="b")
+
+    def work(context: TaskContext) -> None:
+        if read == "scan after the send":
+            context.transaction.send(counts, 1, key="c")
+        list(app.store.sql(f'SELECT count(*) FROM "{counts.name}"') if read == "sql" else counts.read())
+        write_elsewhere(counts, context)
+        context.transaction.send(counts, 1, key="d")
+
+    assert count_runs(app, work) == 2
+
+
+def test_a_task_that_scans_and_then_writes_both_ways_is_refused(app: Tasks, counts: Table) -> None:
+    def work(context: TaskContext) -> None:
+        list(counts.read())
+        counts.append(1, key="a")
+        context.transaction.send(counts, 2, key="b")
+
+    with pytest.raises(TaskFailedError, match="both directly and through"):
+        count_runs(app, work)
+    assert counts.get("b") is None
 
 
 def test_listing_tasks_in_a_transaction_adds_no_precondition(app: Tasks, counts: Table) -> None:

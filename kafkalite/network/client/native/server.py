@@ -119,7 +119,8 @@ class ServerTopics:
 
     def keys(self, topic: TopicState, prefix: bytes, start: bytes, ends: Sequence[int] = ()) -> KeyListPage:
         # A request has room for the ends of `MAX_ITEMS` partitions. Any others are listed as they are now.
-        page = extensions.call(self._connection, Topics.keys, topic, prefix, start, ends[:MAX_ITEMS])
+        keywords = {"ends": ends[:MAX_ITEMS]} if ends else None
+        page = extensions.call(self._connection, Topics.keys, topic, prefix, start, keywords=keywords)
         with extensions.validating(self._connection):
             require("order of the pages of keys", page.next_start is None or page.next_start > start)
             require("end offsets", bool(start or page.ends))

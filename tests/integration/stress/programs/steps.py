@@ -230,7 +230,9 @@ class Steps:
         body = [*self._draft.sometimes(*self.in_transaction()), "yield", *self.in_transaction()]
         body += self._draft.sometimes(*self._autocommit("yield", *self._log_step()), *self.in_transaction())
         body += self._draft.sometimes("yield", "await tx.abort()", "model.aborted()")
-        return [*block("async def response()", *transaction(*body)), "await resume_in_new_contexts(response())"]
+        # The block ends in another context than it began in, so it aborts.
+        resumption = block("with model.raises(TransactionStateError)", "await resume_in_new_contexts(response())")
+        return [*block("async def response()", *transaction(*body)), *resumption]
 
     def _autocommit_in_generator(self) -> Lines:
         self._draft.features.add(Feature.AUTOCOMMIT_IN_GENERATOR)

@@ -1,9 +1,8 @@
-"""The asynchronous iterators that `read` and `batches` return, built on a backend's `Reader`.
+"""An asynchronous iterator gets its batches from a *feed*, which decides where the blocking reader runs.
 
-An iterator gets its batches from a *feed*, which decides where the blocking reader runs. On a local store, index
-lookups take no store lock, so they run in the event loop, as does deserialization. A long read regularly yields to
-other tasks, and an iterator that waits for new records sleeps on the loop's `LogWatcher`. On a connection, the reader
-runs in a thread.
+On a local store, index lookups take no store lock, so they run in the event loop, as does deserialization. A long read
+regularly yields to other tasks, and an iterator that waits for new records sleeps on the loop's `LogWatcher`. On a
+connection, the reader runs in a thread.
 
 Where a blocking reader would sleep, these readers raise `NothingYet`. Its `interest` names the partitions' logs to wait
 for, and its function `ready` returns whether to read again.
@@ -13,20 +12,16 @@ no thread meanwhile, even on a connection.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from kafkalite.aio.call_queue import CANCELLED, SingleTaskGuard
-from kafkalite.aio.context import RECORDS_PER_YIELD, Context
-from kafkalite.api.batches import RecordBatch, SplittingReader, decode_batch, decode_records
+from kafkalite.aio.context import Context
+from kafkalite.api.batches import SplittingReader
 from kafkalite.api.following import KeyFollower
-from kafkalite.api.writing import write_order
-from kafkalite.backend.protocols import Fetched, Reader
-from kafkalite.model import Record
 from kafkalite.runtime import interrupts
-from kafkalite.runtime.habits import refuse_pickling
 from kafkalite.runtime.noop import always
 from kafkalite.system.clock import Deadline
 from kafkalite.system.loop.threads import READS, DedicatedThread, call_in_loop, outcome
@@ -46,13 +41,7 @@ The thread waits again only if a task asks it to, so an abandoned iterator frees
 """
 
 
-class _Owner(Protocol):
-    """The topic or the store that an iterator reads."""
-
-    _context: Context
-
-
-class _Feed[S]:
+class Feed[S]:
     """Takes records or batches from a local source in the event loop, for one task at a time."""
 
     def __init__(self, context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> None:
@@ -117,7 +106,7 @@ class _Feed[S]:
         return None
 
 
-class ThreadFeed(_Feed[S]):
+class ThreadFeed(Feed[S]):
     """A feed that reads in a dedicated thread, for sources that block, such as a network connection."""
 
     def __init__(self, context: Context, open_source: Callable[[], S], *, is_lookup: bool = False) -> None:
@@ -197,101 +186,3 @@ async def _sleep_while_idle(follower: KeyFollower, deadline: Deadline) -> bool:
         # Delay the `ClosedError` that follows: Python may abort if a daemon thread prints a traceback while it exits.
         await asyncio.sleep(MAX_SLEEP)
     return woken.is_set()
-
-
-def _create_feed[S](context: Context, open_source: Callable[[], S], *, in_thread: bool = False) -> _Feed[S]:
-    """Create the kind of feed that the store needs. With `in_thread`, the first read opens the source, in a thread."""
-    if not context.is_remote:
-        return _Feed(context, open_source, in_thread=in_thread)
-    return ThreadFeed(context, open_source, is_lookup=not in_thread)
-
-
-async def _store_sends(context: Context, followed: Sequence[str], timeout: float | None) -> None:
-    """Store the sends of this process to the topics that an iterator follows, if that is possible."""
-    if write_order.has_sends(context.backend, followed):
-        await context.threads.call(partial(write_order.sends_to(context.backend, followed).try_store, timeout))
-
-
-async def _take_decoded[T](feed: _Feed[Reader], decode: Callable[[Fetched], T], timeout: float | None) -> T:
-    """Return the next batch, passed through `decode`. All attempts to read it share one deadline."""
-    deadline = Deadline(timeout)
-    return await feed.take(lambda reader: reader.take(decode, deadline.timeout()), timeout)
-
-
-class BatchIterator[K, V](AsyncIterator[RecordBatch[K, V]]):
-    """An asynchronous iterator of record batches, returned by `Topic.batches`.
-
-    Only one task at a time may wait on it. It can be used again after an error, and cancellation does not skip any
-    batch.
-    """
-
-    __reduce__ = refuse_pickling("reader")
-
-    def __init__(
-        self,
-        owner: _Owner,
-        begin: Callable[[], Reader],
-        timeout: float | None = None,
-        *,
-        in_thread: bool = False,
-        followed: Sequence[str] = (),
-    ) -> None:
-        """`followed` names the topics of a read without an end."""
-        self._feed: _Feed[Reader] = _create_feed(owner._context, lambda: SplittingReader(begin()), in_thread=in_thread)
-        self._owner = owner
-        self._timeout = timeout
-        self._followed = followed
-
-    def __repr__(self) -> str:
-        return f"<async iterator of record batches from {self._owner!r}>"
-
-    async def __anext__(self) -> RecordBatch[K, V]:
-        await _store_sends(self._owner._context, self._followed, self._timeout)
-        batch = await _take_decoded(self._feed, decode_batch, self._timeout)
-        self._owner._context.records_since_yield += len(batch)
-        return batch
-
-
-class RecordIterator[K, V](AsyncIterator[Record[K, V]]):
-    """An asynchronous iterator of records, returned by `read`, `items` and `tail`, or of the keys of `keys`.
-
-    Records are ordered within each partition. Only one task at a time may wait on the iterator. It can be used again
-    after an error, and cancellation does not skip any record.
-    """
-
-    __reduce__ = refuse_pickling("reader")
-
-    def __init__(
-        self,
-        owner: _Owner,
-        begin: Callable[[], Reader],
-        timeout: float | None = None,
-        *,
-        in_thread: bool = False,
-        followed: Sequence[str] = (),
-        may_block: bool = False,
-    ) -> None:
-        """`followed` names the topics of a read without an end. With `may_block`, even a local reader gets a thread."""
-        context = owner._context
-        self._feed = ThreadFeed(context, begin) if may_block else _create_feed(context, begin, in_thread=in_thread)
-        self._owner = owner
-        self._timeout = timeout
-        self._followed = followed
-        self._fetched_records: Iterator[Record[Any, Any]] = iter(())
-        self._records_until_yield = RECORDS_PER_YIELD
-
-    def __repr__(self) -> str:
-        return f"<async iterator of records from {self._owner!r}>"
-
-    async def __anext__(self) -> Record[K, V]:
-        # Yield to other tasks before taking the record, so that a cancellation cannot lose it.
-        self._records_until_yield -= 1
-        if not self._records_until_yield:
-            self._records_until_yield = RECORDS_PER_YIELD
-            await asyncio.sleep(0)
-
-        while True:
-            for record in self._fetched_records:  # This takes one record, without the cost of calling `next`.
-                return record
-            await _store_sends(self._owner._context, self._followed, self._timeout)
-            self._fetched_records = await _take_decoded(self._feed, decode_records, self._timeout)
