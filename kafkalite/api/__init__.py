@@ -60,6 +60,7 @@ Terms:
                      callback.
     *send owner*     The attempt of a worker pool that has sent a record.
     *direct write*   A write without a producer.
+    *kind*           The two rules that a public method declares: for earlier sends, and inside a transaction.
     *enclose*        A transaction encloses the code in its `with` block, or in its transactional handler.
     *requester*      An object that identifies one loop over a consumer group.
     *rewind*         To reset a member's confirmed positions to the committed offsets.
