@@ -103,24 +103,22 @@ class Kind:
     def __call__[F: Callable[..., Any]](self, method: F) -> F:
         """Declare a method's kind, and return the method under its rules."""
         self.declare(method)
-        has_send_rule = self.with_sends is not None
-        has_transaction_rule = self.in_transaction is not None
-        if not has_send_rule and not has_transaction_rule:
+        if self.with_sends is None and self.in_transaction is None:
             return method
         names = method.__code__.co_varnames[1 : method.__code__.co_argcount]
 
-        # This runs for nearly every call of the API, so it calls no helper function unless a rule may apply.
         @functools.wraps(method)
         def ruled(subject: Any, /, *args: Any, **kwargs: Any) -> Any:
             sent_topics = unstored_sends.by_topic
-            has_sends = has_send_rule and sent_topics and not sent_topics.keys().isdisjoint(subject._topic_names())
-            if not has_sends and not (has_transaction_rule and may_be_enclosed()):
+            has_sends = self.with_sends and sent_topics and not sent_topics.keys().isdisjoint(subject._topic_names())
+            if not has_sends and not (self.in_transaction and may_be_enclosed()):
                 return method(subject, *args, **kwargs)
 
             arguments = dict(zip(names, args, strict=False), **kwargs)
             run = functools.partial(method, subject, *args, **kwargs)
             return self._apply(Call(subject, method.__name__, arguments, self.advice, run))
 
+        vars(ruled)["is_needed"] = _may_any_rule_apply if self.with_sends else may_be_enclosed  # see `lifecycle.call`
         return cast("F", ruled)
 
     def _apply(self, call: Call) -> Any:
@@ -135,6 +133,10 @@ class Kind:
         return call.run()
 
 
+def _may_any_rule_apply() -> object:
+    return unstored_sends.by_topic or may_be_enclosed()
+
+
 def declared[C: type](cls: C) -> C:
     """Decorate a public class. Raises `TypeError` if one of its public methods or properties has no kind."""
     for name, member in vars(cls).items():
@@ -146,9 +148,8 @@ def declared[C: type](cls: C) -> C:
 
 def apply(method: Any, subject: Any, **arguments: Any) -> None:
     """Apply the rules of a blocking method, for a hot path or an asyncio method that does the rest in its own way."""
-    if unstored_sends.by_topic or may_be_enclosed():
-        kind: Kind = method.kind
-        kind._apply(Call(subject, method.__name__, arguments, kind.advice, do_nothing))
+    if _may_any_rule_apply():
+        method.kind._apply(Call(subject, method.__name__, arguments, method.kind.advice, do_nothing))
 
 
 # Which earlier sends a call stores

@@ -73,7 +73,11 @@ def call[F: Callable[..., Any]](method: F, *, is_resumable: bool = False) -> F:
 
     The wrapper also notices forks, and converts NumPy scalars among the arguments. It runs for nearly every call of the
     API, so it calls no helper function in the common case.
+
+    If `method` is itself a wrapper with a function `is_needed`, the guard skips it while that returns a false value.
     """
+    is_needed = vars(method).get("is_needed")
+    unwrapped = vars(method).get("__wrapped__")
 
     @functools.wraps(method)
     def guard(*args: Any, **kwargs: Any) -> Any:
@@ -82,26 +86,28 @@ def call[F: Callable[..., Any]](method: F, *, is_resumable: bool = False) -> F:
         if "numpy" in sys.modules and (kwargs or len(args) > 1):
             args, kwargs = plain_arguments(method, args, kwargs)
 
+        run: Any = method if is_needed is None or is_needed() else unwrapped
+
         # Signal handlers run only in the main thread.
         if threading.get_ident() != main.ident:
-            return method(*args, **kwargs)
+            return run(*args, **kwargs)
 
         # A call that kafkalite itself makes is part of the outer call.
         outer_call = main.call
         if outer_call is not None and _check_caller(sys._getframe(1)) == "kafkalite":
-            return method(*args, **kwargs)
+            return run(*args, **kwargs)
 
         deferred_closes: list[Action] = []
         while True:
             try:
                 main.call = (deferred_closes, is_resumable)
                 if kwargs:
-                    return method(*args, **kwargs)
+                    return run(*args, **kwargs)
                 if len(args) != 1:
-                    return method(*args)
+                    return run(*args)
                 # Python checks for signals after a call with `*`, and Ctrl-C there would drop an iterator's next batch.
                 # So a method whose only argument is `self` is called without `*`.
-                return method(args[0])
+                return run(args[0])
             except _Woken:
                 # A `close()` was deferred during a wait. It runs below, and then the method starts again.
                 continue
