@@ -436,7 +436,7 @@ class SendBarrier:
             f"{self._owner} cannot continue, because a send to {first.destination} has failed ({first.error}). No "
             "progress was stored after that send: fix the cause and restart the consumer, which then gets those "
             "records again. To continue despite a failed send, first take its error with result() or exception() of "
-            f"its delivery, outside a callback{advice}",
+            f"its delivery, outside a callback, or in asyncio by awaiting the send{advice}",
             tuple(failures),
             dropped_count,
         )

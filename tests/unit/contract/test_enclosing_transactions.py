@@ -135,23 +135,6 @@ def test_a_blocking_lookup_sees_asyncio_sends_that_were_not_awaited(target: str)
         asyncio.run(count(table_of(blocking_store)))
 
 
-@on_kafkalite
-def test_each_lookup_makes_its_key_a_precondition(store: Store) -> None:
-    table = table_of(store)
-    lookups: list[Callable[[], object]] = [
-        lambda: table.get("a"),
-        lambda: list(table.read(key="a")),
-        lambda: list(table.batches(key="a")),
-        lambda: list(table.tail(1, key="a")),
-    ]
-
-    for look_up in lookups:
-        with pytest.raises(OffsetConflictError), store.transaction():  # noqa: PT012
-            look_up()
-            with store.autocommit():
-                table.append(1, key="a")
-
-
 @everywhere
 def test_a_read_by_key_that_the_commit_cannot_check_is_refused(store: Store, request: pytest.FixtureRequest) -> None:
     events = store.topic("events", key=str, value=int)

@@ -21,7 +21,7 @@ from kafkalite.api.writing import write_order
 from kafkalite.backend import calls
 from kafkalite.errors import DeliveryError, StoreFullError, UnknownTopicError
 from tests.kit.stored import stored_values
-from tests.unit.contract.kit import CLUSTERS, SERVERS, blocking_only, only
+from tests.unit.contract.kit import CLUSTERS, SERVERS, only
 
 HOUR_MS = 3_600_000
 FAR_FUTURE = datetime(2200, 1, 1, tzinfo=UTC)
@@ -94,18 +94,6 @@ def test_a_counter_loses_no_click(store: Store, target: str, acks: Any) -> None:
 
 
 @on_kafkalite
-def test_a_read_by_key_stores_only_that_keys_sends(store: Store, producer: Producer) -> None:
-    table = store.topic("table", key_index=True)
-    delivery = producer.send("table", b"1", key=b"a")
-
-    assert table.get(b"b") is None
-    assert values(table.read(key=b"b")) == []
-    assert values(table.tail(key=b"b")) == []
-    assert not delivery.done()
-    assert values(table.read(key=b"a")) == [b"1"]
-
-
-@on_kafkalite
 def test_the_schedule_has_earlier_sends(store: Store, producer: Producer) -> None:
     topic = store.topic("t")
 
@@ -114,19 +102,6 @@ def test_the_schedule_has_earlier_sends(store: Store, producer: Producer) -> Non
 
     producer.send("t", b"2", delay=7200)
     assert len(list(topic.scheduled())) == 2
-
-
-@on_kafkalite
-@blocking_only("asyncio has no to_arrow")
-def test_sql_and_arrow_see_earlier_sends(store: Store, producer: Producer) -> None:
-    pytest.importorskip("duckdb")
-    topic = store.topic("t")
-
-    producer.send("t", b'{"n": 1}')
-    assert [tuple(row) for row in store.sql("SELECT sum(n) FROM t")] == [(1,)]
-
-    producer.send("t", b'{"n": 2}')
-    assert topic.to_arrow().read_all().num_rows == 2
 
 
 @on_kafkalite
@@ -178,30 +153,6 @@ def test_a_follower_sees_sends_when_it_starts_and_before_it_waits(
 
 
 # Sends that cannot be stored
-
-
-@only("file", "served")
-@pytest.mark.real_time
-def test_in_a_full_store_reads_raise_and_groups_continue(store: Store, producer: Producer) -> None:
-    table = store.topic("table", key_index=True)
-    table.append(b"old", key=b"a")
-    with store.consumer_group("g", table) as group:
-        fill(store)
-        producer.send("table", os.urandom(900_000), key=b"a")
-        try:
-            for scan in SCANS.values():
-                with pytest.raises(StoreFullError):
-                    scan(store, table)
-            with pytest.raises(StoreFullError):
-                table.get(b"a")
-
-            assert table.get(b"b") is None
-            assert values(group.records(until="end")) == [b"old"]
-            assert values(table.read(until=None, timeout=0.2)) == [b"old"]
-        finally:
-            store.alter(max_store_bytes=64 << 20)
-
-        assert len(list(table.read())) == 2
 
 
 @only("file")

@@ -12,8 +12,8 @@ from unittest import mock
 import pytest
 
 import kafkalite
-from kafkalite import Store, StoreFullError, aio
-from kafkalite.errors import DeliveryError, UnknownTopicError
+from kafkalite import Store, StoreFullError, TopicPartition, aio
+from kafkalite.errors import DeliveryError, UnknownTopicError, UsageError
 from kafkalite.storage.engine import Engine
 from kafkalite.system import clock
 from tests.conftest import OpenStore
@@ -150,14 +150,50 @@ def test_asyncio_sends_a_generator_only_when_that_is_awaited(target: str) -> Non
 
             with pytest.raises(DeliveryError, match="awaited"):
                 await producer.flush()
+            with pytest.raises(UsageError, match="awaited"):
+                await sending  # The program was told that nothing is sent.
             before = [record.value async for record in numbers.read()]
-            await sending
+            await producer.send_many(numbers, (number for number in range(2500)))
             return before, [record.value async for record in numbers.read()]
 
     before, after = asyncio.run(send_and_read())
 
     assert before == []
     assert after == list(range(2500))
+
+
+# Calls whose arguments decide which sends they need
+
+
+def test_delete_records_stores_the_sends_that_it_deletes(site: Site) -> None:
+    orders = site.store.topic("orders")
+    send_later(site.lingering, orders, b"")
+
+    orders.delete_records({0: 1})
+
+    assert orders.beginning_offsets() == {0: 1}
+
+
+def test_a_seek_to_the_end_passes_earlier_sends(site: Site) -> None:
+    orders = site.store.topic("orders")
+
+    with site.store.consumer_group("billing", orders, enable_auto_commit=False) as group:
+        assert list(group.records(until="end")) == []
+        send_later(site.lingering, orders, b"")
+        group.seek(TopicPartition("orders", 0), "latest")
+
+        assert group.position() == {("orders", 0): 1}
+
+
+def test_a_loop_to_the_end_includes_earlier_sends_and_may_begin_in_a_transaction(site: Site) -> None:
+    orders = site.store.topic("orders")
+
+    with site.store.consumer_group("billing", orders, enable_auto_commit=False) as group:
+        assert list(group.records(until="end")) == []
+        send_later(site.lingering, orders, b"tea")
+
+        with site.store.transaction(group):
+            assert values(group.records(until="end")) == [b"tea"]
 
 
 # Progress

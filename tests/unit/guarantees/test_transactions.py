@@ -352,3 +352,12 @@ def test_a_task_that_scans_a_busy_topic_and_writes_elsewhere_finishes(app: Tasks
 
     assert attempt_count == 1
     assert values(reports.read()) == [0]
+
+
+@blocking_only("asyncio shows no records")
+def test_a_notebook_shows_a_topic_without_adding_a_precondition(store: Store) -> None:
+    orders = store.topic("orders")
+
+    with store.transaction() as tx:
+        tx.send(orders, b"tea")
+        assert "orders" in orders._repr_html_()
