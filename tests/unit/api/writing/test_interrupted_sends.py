@@ -23,7 +23,13 @@ __all__ = ["_no_chance_collection"]  # a fixture
 
 pytestmark = pytest.mark.store("file", durability="none")
 
-SENDING_MODULES = ("kafkalite.api.producer", "kafkalite.api.transaction", "kafkalite.api.writing.builder", "kafkalite.api.writing.buffer", "kafkalite.api.writing.transaction_batches")
+SENDING_MODULES = (
+    "kafkalite.api.producer",
+    "kafkalite.api.transaction",
+    "kafkalite.api.writing.builder",
+    "kafkalite.api.writing.buffer",
+    "kafkalite.api.writing.transaction_batches",
+)
 
 
 class Interruption:
