@@ -12,6 +12,7 @@ lingering batches. An event loop must not wait, so asyncio's `LoopCommits` does 
 hot for that guard, and `send_many` may run indefinitely. So the methods that they call here are guarded instead.
 """
 
+import math
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -43,6 +44,13 @@ MAX_TOPICS: Final = 10_000
 """The size of a producer's caches of topics and their handles."""
 LAZY_COMMIT_BYTES: Final = 1024 * 1024
 """How many bytes of full batches share a flush while `send_many` reads a lazy iterable."""
+CHECKED_BYTES: Final = 2048
+"""How much a sender adds between two checks for an overdue commit."""
+MIN_PATIENCE_SECONDS: Final = 0.015
+"""How long a background commit may take before a busy sender waits for it."""
+MAX_PAUSE_SECONDS: Final = 0.05
+SENDING_PER_PAUSE: Final = 5
+"""A sender waits for such a commit this long at most, and then sends for this many times as long as it has waited."""
 UNEXPECTED_RETRY_SECONDS: Final = 1.0
 """How long the background thread pauses after a commit has raised an unexpected error."""
 
@@ -62,7 +70,6 @@ class SendBuffer:
 
     record_overhead = RECORD_OVERHEAD
     header_overhead = 0
-    safe_bytes = sys.maxsize
 
     def __init__(
         self, producer: object, handle: Handle, writer: Writer, settings: Mapping[str, Any], loop: LoopCommits | None
@@ -90,6 +97,12 @@ class SendBuffer:
         self.lock = self.queue.lock
         self.bytes = 0
         """An upper bound on the size of the open batches: each send adds to it, but sealing subtracts nothing."""
+        self.safe_bytes = CHECKED_BYTES if loop is None and not self.backend.is_remote else sys.maxsize
+        """When `bytes` exceeds this, `send` calls `check_room`."""
+        self._overdue_at = math.inf
+        """While the background thread commits, the monotonic time from which senders make way for it."""
+        self._patience = MIN_PATIENCE_SECONDS
+
         self._builders: Recent[TopicState, BatchBuilder] = Recent(MAX_TOPICS)
         """The only builder of each topic. It stays here at least while an open batch or a target refers to it."""
         self._open_batches: dict[PendingBatch, BatchBuilder] = {}
@@ -328,6 +341,7 @@ class SendBuffer:
             return
 
         try:
+            self._overdue_at = clock.monotonic() + self._patience
             self.seal_all()
             # Only the queue of a remote store has a thread of its own to start.
             if not self.queue.start():
@@ -335,11 +349,24 @@ class SendBuffer:
         except Exception:
             self.commit_after_linger(UNEXPECTED_RETRY_SECONDS)
             raise
-
-    # Memory
+        finally:
+            self._overdue_at = math.inf
 
     def check_room(self, added_bytes: int) -> None:
-        """Do nothing: a producer checks its memory only when a batch opens or fills."""
+        """Let an overdue commit finish. A producer checks its memory only when a batch opens or fills."""
+        self.safe_bytes = self.bytes + added_bytes + CHECKED_BYTES
+        if self._overdue_at < math.inf and clock.monotonic() >= self._overdue_at:
+            self._pause_for_commit()
+
+    @lifecycle.call
+    def _pause_for_commit(self) -> None:
+        """Give the background thread the GIL. Beside a busy sender, it waits 5 ms for that once for each partition."""
+        began = clock.monotonic()
+        self._overdue_at = began + SENDING_PER_PAUSE * MAX_PAUSE_SECONDS  # in case the commit outlasts the pause
+        self.queue.wait_while_committing(MAX_PAUSE_SECONDS)
+        self._patience = max(MIN_PATIENCE_SECONDS, SENDING_PER_PAUSE * (clock.monotonic() - began))
+
+    # Memory
 
     def has_memory(self) -> bool:
         """Return whether the queued and the open batches fit in `buffer_memory`. Failed records make room for them."""
@@ -351,6 +378,7 @@ class SendBuffer:
                 # Other threads may send meanwhile, so assigning the sum could lose their bytes.
                 excess_bytes = self.bytes - sum(batch.size for batch in self._open_batches)
                 self.bytes -= excess_bytes
+                self.safe_bytes -= excess_bytes
             failures.shrink(available_bytes - self.bytes)
         return self.bytes <= available_bytes
 
