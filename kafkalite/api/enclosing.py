@@ -180,7 +180,7 @@ def _context_blocks() -> tuple[Block, ...]:
     blocks = _blocks.get()
     if blocks is _generator_scopes:
         return ()
-    return tuple(block for block in blocks if block.is_active())
+    return tuple([block for block in blocks if block.is_active()])  # A generator takes three times as long.
 
 
 def _set_context_blocks(blocks: tuple[Block, ...]) -> None:
@@ -228,6 +228,9 @@ def reading_iterables(backend: Backend) -> Iterator[None]:
 
 def scope_of(backend: Backend, *, or_task: bool = False) -> Scope | None:
     """Return the scope of the transaction on this store that encloses the caller, or optionally that of a task."""
+    if not may_be_enclosed():
+        return None
+
     innermost = None
     for scope in _enclosing_scopes():
         is_wanted = scope.transaction is not None or (or_task and scope.task_reads is not None)

@@ -419,11 +419,9 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
         Raises:
             ConfigError: `group` is not a consumer group.
         """
-        from kafkalite.api.transaction import Transaction
-
         self._handle.check_writable()
         handle = self._handle
-        transaction = Transaction(handle, handle.writer, self._own_topic, handle.writer_settings, group)
+        transaction = kafkalite.Transaction(handle, handle.writer, self._own_topic, handle.writer_settings, group)
         handle.children.add(transaction)
         return transaction
 
