@@ -27,7 +27,7 @@ def test_a_busy_sender_waits_for_an_overdue_commit(store, monkeypatch):
     monkeypatch.setattr(LocalWriter, "commit_all", commit_once_the_sender_pauses)
     monkeypatch.setattr(CommitQueue, "wait_while_committing", pause)
 
-    with store.producer(batch_size=1 << 30, buffer_memory=1 << 30) as producer:
+    with store.producer(batch_size=1 << 29, buffer_memory=1 << 30) as producer:
         first = producer.send(orders, 0, key="0")
         count = 1
         while not first.done():
