@@ -1,6 +1,6 @@
 """The rules of a call: which earlier sends of its process it stores first, and what it does inside a transaction.
 
-Each public method declares its *kind* with a decorator of this module, which applies both rules to its arguments:
+Each public method declares its kind with a decorator of this module, which applies both rules to its arguments:
 
     kind         first stores the sends                                      inside a transaction
     lookup       of its key, or raises their error                           goes through the transaction
