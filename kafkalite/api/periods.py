@@ -5,16 +5,21 @@ Timestamps need not be in order, so the records of a period are not a range of o
     offset      0     1      2      3      4
     timestamp   9:30  10:30  12:30  9:45   11:15     the period from 10:00 to 12:00 has the offsets 1 and 4
 
-The index finds the first record at or after a time, but not the last one before a time. So such a read starts at that
-first record, continues to the end of the partition, and leaves out the records of other times.
+Such a read starts at the first record at or after the period's start. From there on, the backend names the ranges of
+offsets that may have records before the period's end (`Topics.ranges_before`). The read covers those, and leaves out
+the records of other times. With timestamps in order, a partition has one range. Each late record may add another.
+
+A reader takes one range for each partition. So the ranges are read in *passes*: the first of each partition, then the
+second, and so on.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
+from itertools import zip_longest
 from typing import NamedTuple
 
 from kafkalite.api.positions import timestamp_of
-from kafkalite.backend.protocols import Fetched, Reader
+from kafkalite.backend.protocols import Fetched, Range, Reader, Source, Topics
 from kafkalite.config import INT64_MAX
 from kafkalite.errors import KafkaliteError
 from kafkalite.formats.records.native import pick
@@ -30,6 +35,11 @@ class Period(NamedTuple):
     timestamps_ms: range
     until: Until
     """The `until` of the underlying read, which is never a time."""
+
+    @property
+    def has_end(self) -> bool:
+        """Whether the read's `until` is a time."""
+        return self.timestamps_ms.stop <= INT64_MAX
 
 
 def period_of(start: Position, until: Until, *, has_key: bool = False) -> Period | None:
@@ -49,6 +59,53 @@ def period_of(start: Position, until: Until, *, has_key: bool = False) -> Period
     if isinstance(start, datetime | timedelta):
         return Period(range(start_ms, INT64_MAX + 1), until)
     return None
+
+
+def passes_before(topics: Topics, sources: Sequence[Source], timestamp_ms: int) -> list[list[Source]]:
+    """Return the sources for each pass over the records before a timestamp. The first pass may have no ranges."""
+    parts_by_source = [_parts_before(topics, source, timestamp_ms) for source in sources]
+    return [[part for part in parts if part is not None] for parts in zip_longest(*parts_by_source)] or [[]]
+
+
+def _parts_before(topics: Topics, source: Source, timestamp_ms: int) -> list[Source]:
+    """Return a source once for each of its passes, with the ranges of that pass."""
+    starts = {partition: start for partition, start, end in source.ranges if start != end}
+    found = topics.ranges_before(source.topic, starts, timestamp_ms) if starts else {}
+
+    ranges_by_pass: list[list[Range]] = [[]]
+    for partition, position, end in source.ranges:
+        assert end is not None, "a period has an end"
+        pass_number = 0
+        for found_start, found_end in found.get(partition, [(position, end)]):
+            range_start = max(found_start, position)
+            range_end = min(found_end, end)
+            if range_start >= range_end:
+                continue
+            if pass_number == len(ranges_by_pass):
+                ranges_by_pass.append([])
+            ranges_by_pass[pass_number].append(Range(partition, range_start, range_end))
+            pass_number += 1
+    return [source._replace(ranges=ranges) for ranges in ranges_by_pass]
+
+
+class PassReader:
+    """A `Reader` of one pass after another. It opens the first one at once."""
+
+    def __init__(self, passes: Sequence[list[Source]], open_pass: Callable[[list[Source]], Reader]) -> None:
+        self._open_pass = open_pass
+        self._reader = open_pass(passes[0])
+        self._later_passes = passes[1:]
+
+    def take[T](self, decode: Callable[[Fetched], T], timeout: float | None) -> T:
+        """Return the next records, passed through `decode`. Raises StopIteration after the last pass."""
+        while True:
+            try:
+                return self._reader.take(decode, timeout)
+            except StopIteration:
+                if not self._later_passes:
+                    raise
+            # This is one statement, so that an interrupt neither skips nor repeats a pass.
+            self._reader, self._later_passes = self._open_pass(self._later_passes[0]), self._later_passes[1:]
 
 
 class _OutsidePeriodError(KafkaliteError):
@@ -85,4 +142,8 @@ class PeriodReader:
         indexes = [index for index, timestamp_ms in enumerate(timestamps_ms) if timestamp_ms in period]
         if not indexes:
             raise _OutsidePeriodError
+        first_index = indexes[0]
+        end_index = indexes[-1] + 1
+        if end_index - first_index == len(indexes):
+            return fetched.part(first_index, end_index)
         return fetched._replace(columns=pick(fetched.columns, indexes))

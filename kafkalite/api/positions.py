@@ -19,6 +19,8 @@ from kafkalite.system import clock
 from kafkalite.system.wakeup import Wait
 
 MAX_OFFSET: Final = 2**63 - 1
+_new_tuple: Final = tuple.__new__
+"""Creates a named tuple without the cost of its constructor."""
 
 
 def open_reader(backend: Backend, sources: Sequence[Source], until: Until, wait: Wait | None) -> Reader:
@@ -63,14 +65,13 @@ def resolve_range(
         starts = {partition: starts.get(partition, log_start) for partition, (log_start, _) in bounds.items()}
 
     # A partition is read to its current end, unless `until` has another offset for it. With None, it has no end.
-    ends: dict[int, int] = {}
-    if until is not None:
-        ends = {partition: end for partition, (_, end) in bounds.items()}
-        if until != "end":
-            ends |= _resolve_position(topic, bounds, until, "until")
+    ends = {} if until is None or until == "end" else _resolve_position(topic, bounds, until, "until")
 
+    ranges = []
     for partition, offset in starts.items():
         log_start, end = bounds[partition]
+        range_end = None if until is None else ends.get(partition, end)
+        ranges.append(_new_tuple(Range, (partition, offset, range_end)))
         if offset > end:
             # An offset within an open transaction is valid too, so compare it with the high watermark.
             log_start, end = topics.bounds(topic, [partition])[partition]
@@ -79,8 +80,7 @@ def resolve_range(
                 f"start={offset} is outside of topic {topic.name!r}, partition {partition}, which has "
                 f"offsets {log_start} to {end}: start within them, or from 'earliest' or 'latest'"
             )
-
-    return [Range(partition, offset, ends.get(partition)) for partition, offset in starts.items()]
+    return ranges
 
 
 def _resolve_position(

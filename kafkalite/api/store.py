@@ -255,8 +255,8 @@ class Store(metaclass=AnswersHabits, built_from=Handle):
             until: Where to stop, exclusive. Accepts the same values as `start`, "end" for the end at the time of the
                 call, or `None` to keep waiting for new records. If compaction replaces unread records, "end" moves past
                 their replacements, so that no key is missed. Times select records by their timestamps, in whatever
-                order those are, so a read until a time scans to the end. With `None`, a time in `start` only finds
-                the first record.
+                order those are. On Apache Kafka, a read until a time scans to the end. With `None`, a time in `start`
+                only finds the first record.
 
         Returns:
             An iterator of records, ordered within each partition. It behaves like the one from `Topic.read`.

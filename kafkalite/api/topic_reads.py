@@ -19,7 +19,7 @@ from kafkalite.api.following import KeyFollower
 from kafkalite.api.handle import TopicHandle
 from kafkalite.api.history import KeyReader
 from kafkalite.api.key_list import KeyListReader
-from kafkalite.api.periods import PeriodReader, period_of
+from kafkalite.api.periods import PassReader, Period, PeriodReader, passes_before, period_of
 from kafkalite.api.positions import (
     catching_up,
     open_reader,
@@ -107,8 +107,66 @@ def open_read(topic: TopicHandle, request: ReadRequest, wait: Wait | None) -> Op
     if period is None:
         return open_offsets(topic, partition, key, start, until, wait)
 
-    read = open_offsets(topic, partition, key, start, period.until, wait)
-    return read._replace(reader=PeriodReader(read.reader, period.timestamps_ms, wait))
+    if not period.has_end:
+        read = open_offsets(topic, partition, key, start, period.until, wait)
+        return read._replace(reader=PeriodReader(read.reader, period.timestamps_ms, wait))
+
+    source, extents = resolve_scan(topic, partition, key, start, period.until)
+    if reverse:
+        reader = _reversed_passes(topic._backend, source, start, period, wait)
+    else:
+        reader = _forward_passes(topic._backend, [source], start, period, wait)
+    return OpenRead(PeriodReader(reader, period.timestamps_ms, wait), extents)
+
+
+def _forward_passes(
+    backend: Backend, sources: Sequence[Source], start: Position, period: Period, wait: Wait | None
+) -> Reader:
+    """Return a reader of those parts of the sources that may have records before the end of a period."""
+    passes = passes_before(backend.topics, sources, period.timestamps_ms.stop)
+
+    def open_pass(parts: list[Source]) -> Reader:
+        if len(parts) != 1 or not _is_indexed_key(parts[0]):
+            return backend.reader(parts, follow=False, wait=wait)
+        (source,) = parts
+        assert source.only_key is not None
+        ((partition, first_offset, end),) = source.ranges
+        # "earliest" is left open, because retention may have moved it since.
+        start_offset = None if start == "earliest" and parts is passes[0] else first_offset
+        return KeyReader(backend, source, KeyRange(source.only_key, lambda _: partition, start_offset, end))
+
+    reader = PassReader(passes, open_pass)
+    if period.until == "end":
+        return catching_up(backend, reader, sources, wait)
+    return reader
+
+
+def _reversed_passes(backend: Backend, source: Source, start: Position, period: Period, wait: Wait | None) -> Reader:
+    """Like `_forward_passes`, for a reader that returns the newest records first."""
+    passes = passes_before(backend.topics, [source], period.timestamps_ms.stop)
+    needs_start = _is_offset(start) or isinstance(start, Mapping)
+    read_ends = {partition: end for partition, _, end in source.ranges}
+
+    def open_pass(parts: list[Source]) -> Reader:
+        (part,) = parts
+        if _is_indexed_key(part):
+            assert part.only_key is not None
+            ((partition, first_offset, end),) = part.ranges
+            key_window = KeyWindow(part, part.only_key, partition, first_offset, end or 0, FIRST_KEY_RECORDS)
+            return ReverseReader(backend, [key_window], wait, needs_start=needs_start)
+
+        windows = scan_windows(backend, part, "latest")
+        if period.until == "end" and parts is passes[0]:
+            # The pass that is read last finds out whether compaction has overtaken the whole read.
+            windows = [window._replace(read_end=read_ends[window.partition]) for window in windows]
+        return ReverseReader(backend, windows, wait, needs_start=needs_start)
+
+    return PassReader(passes[::-1], open_pass)
+
+
+def _is_indexed_key(source: Source) -> bool:
+    """Return whether a source has offsets to read, and the key index can find its records there."""
+    return source.only_key is not None and bool(source.ranges) and source.topic.settings["key_index"]
 
 
 def _open_offsets(
@@ -168,7 +226,7 @@ def _open_reversed(
     needs_start = start_offset is not None or isinstance(start, Mapping)
     if history is None:
         source, extents = resolve_scan(topic, partition, key, start, until)
-        if source.only_key is None or not source.ranges or not source.topic.settings["key_index"]:
+        if source.only_key is None or not _is_indexed_key(source):
             if key is not None and source.ranges and until == "end":
                 extents = [KeyExtent(topic, key, partition, None)]
             windows = scan_windows(topic._backend, source, until)
@@ -261,7 +319,10 @@ def open_topics(
         sources.append(source)
         extents += topic_extents
 
-    reader = open_reader(backend, sources, until, wait)
+    if period is not None and period.has_end:
+        reader = _forward_passes(backend, sources, start, period, wait)
+    else:
+        reader = open_reader(backend, sources, until, wait)
     if period is not None:
         reader = PeriodReader(reader, period.timestamps_ms, wait)
     return OpenRead(reader, extents)

@@ -31,11 +31,11 @@ from kafkalite.errors import (
     StoreFailedError,
 )
 from kafkalite.formats.records.envelope import HEADER_SIZE as BATCH_HEADER_SIZE
-from kafkalite.formats.records.envelope import SealedBatch
+from kafkalite.formats.records.envelope import SealedBatch, parse, to_bytes
 from kafkalite.runtime import interrupts
 from kafkalite.storage import append_rules, catalog, free_space, internal_logs
 from kafkalite.storage.catalog import CATALOG_LOG, FIRST_USER_LOG
-from kafkalite.storage.index import checkpoint, deletions, index, key_index, ledger, secondary
+from kafkalite.storage.index import checkpoint, deletions, index, key_index, ledger, secondary, zones
 from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index import BatchRow, ProducerState
 from kafkalite.storage.index.producers import duplicate_offset, next_state
@@ -199,6 +199,8 @@ class CommitGroup:
             for part in parts:
                 if part.max_timestamp > max_timestamp:  # noqa: PLR1730  (max() is a call, on the hot path)
                     max_timestamp = part.max_timestamp
+                if part.min_timestamp is None or part.min_timestamp < max_timestamp - zones.MAX_LAG_MS:
+                    self._add_zones(log_id, part, offset)
                 last_offset = offset + part.last_offset_delta
                 frames.append((log_id, part, offset, last_offset, max_timestamp))
                 size += frame.MAX_OVERHEAD + len(part.payload)
@@ -293,6 +295,19 @@ class CommitGroup:
         """
         self.rows.update(ledger.mark(transaction, log_id))
         return index.log_end(transaction, log_id)
+
+    def _add_zones(self, log_id: int, batch: SealedBatch, offset: int) -> None:
+        """Lower the minimums of the zones of a batch that may have late records."""
+        if log_id < FIRST_USER_LOG:
+            return  # Internal logs are not read by time.
+
+        minimums: zones.Minimums = {}
+        if batch.min_timestamp is None or batch.count <= batch.last_offset_delta:
+            data = to_bytes(batch, offset)
+            zones.gather_stored(minimums, log_id, parse(data), data)
+        else:
+            zones.gather(minimums, log_id, range(offset, offset + batch.count), batch.min_timestamp)
+        self.changes.append(partial(zones.put, minimums=minimums))
 
     def _check_sequence(
         self, transaction: lmdb.Transaction, operation: Operation, log_id: int, batch: SealedBatch, offset: int

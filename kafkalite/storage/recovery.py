@@ -58,6 +58,7 @@ from kafkalite.storage.index import (
     ledger,
     replacements,
     secondary,
+    zones,
 )
 from kafkalite.storage.index.database import Index
 from kafkalite.storage.index.index import BatchRow, Positions, ProducerState
@@ -330,6 +331,7 @@ class Derivation:
         # What is gathered for the next `write`.
         self._rows: dict[bytes, bytes | None] = {}
         """The rows to put, or to delete where the value is None."""
+        self._minimums: zones.Minimums = {}
         self._state_bytes = 0
         """The size of the gathered rows of internal logs, whose values may be large."""
         self._replaced: list[tuple[int, int, BatchRow]] = []
@@ -411,7 +413,10 @@ class Derivation:
             self._rows[key] = index.BATCH_ROW.pack(batch_frame.position, batch_frame.length, max_timestamp)
             self._extend_log(batch_frame, envelope, max_timestamp)
 
-        if len(self._rows) >= ROWS_PER_TRANSACTION or self._state_bytes >= BYTES_PER_TRANSACTION:
+        if log_id >= FIRST_USER_LOG:
+            zones.gather_stored(self._minimums, log_id, envelope, batch_frame.batch)
+
+        if len(self._rows) + len(self._minimums) >= ROWS_PER_TRANSACTION or self._state_bytes >= BYTES_PER_TRANSACTION:
             self.write()
         return envelope
 
@@ -600,6 +605,7 @@ class Derivation:
 
         def write_rows(transaction: lmdb.Transaction) -> None:
             _put_all(transaction, self._rows)
+            zones.put(transaction, self._minimums)
             for log_id, base_offset, row in self._replaced:
                 _delete_replaced(transaction, log_id, base_offset, row)
             if positions is not None:
@@ -607,6 +613,7 @@ class Derivation:
 
         self._target.write(write_rows)
         self._rows.clear()
+        self._minimums.clear()
         self._state_bytes = 0
         self._replaced.clear()
 

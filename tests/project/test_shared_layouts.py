@@ -17,14 +17,34 @@ from kafkalite.backend.operation import Priority
 from kafkalite.local.share_groups import membership, state
 from kafkalite.storage import delayed, internal_logs
 from kafkalite.storage.cleaner import key_index_size
-from kafkalite.storage.index import index, key_index, ledger, reader_table, reader_tables, replacements, secondary
+from kafkalite.storage.index import (
+    index,
+    key_index,
+    ledger,
+    reader_table,
+    reader_tables,
+    replacements,
+    secondary,
+    zones,
+)
 from kafkalite.system import locks, machine, member_file, processes, shared_page, wakeup
 
 LAYOUTS = Path(__file__).with_name("shared_layouts")
 
 MEMORY_MODULES = (shared_page, member_file, locks, wakeup, machine, processes, reader_table, reader_tables, key_index)
 """Modules in which numbers and names describe a layout too."""
-ROW_MODULES = (index, ledger, secondary, replacements, internal_logs, delayed, key_index_size, state, membership)
+ROW_MODULES = (
+    index,
+    zones,
+    ledger,
+    secondary,
+    replacements,
+    internal_logs,
+    delayed,
+    key_index_size,
+    state,
+    membership,
+)
 STORED_TUPLES = (
     index.Positions,
     index.BatchRow,

@@ -31,6 +31,7 @@ class CheckedBatch(NamedTuple):
     """The size of the largest record if that exceeds the limit, or else 0."""
     size: int
     """The size of the decompressed payload."""
+    min_timestamp: int
 
 
 def check(
@@ -62,7 +63,7 @@ def check(
     limits.check_entries(header.count + len(pairs), max_record_bytes, is_compressed=bool(header.codec))
     if not {*map(type, values), *map(type, keys or ()), *(type(value) for _, value in pairs)} <= _RAW:
         _refuse("has keys, values or header values that are not bytes")
-    max_timestamp = _checked_max_timestamp(header.base_timestamp, deltas or (0,))
+    min_timestamp, max_timestamp = _checked_timestamps(header.base_timestamp, deltas or (0,))
 
     largest = 0
     if len(data) > min(max_record_bytes, max_compressed_bytes):
@@ -74,7 +75,7 @@ def check(
         )
 
     oversized = largest if largest > max_record_bytes else 0
-    return CheckedBatch(header, payload, keys or (None,), max_timestamp, oversized, len(data))
+    return CheckedBatch(header, payload, keys or (None,), max_timestamp, oversized, len(data), min_timestamp)
 
 
 def _check_header(header: Envelope) -> None:
@@ -86,8 +87,8 @@ def _check_header(header: Envelope) -> None:
         _refuse(f"has more than {MAX_BATCH_RECORDS} records")
 
 
-def _checked_max_timestamp(base_timestamp: int, deltas: Sequence[int]) -> int:
-    """Return the latest timestamp. Refuse the batch if the difference of two might not fit into 64 bits."""
+def _checked_timestamps(base_timestamp: int, deltas: Sequence[int]) -> tuple[int, int]:
+    """Return the earliest and the latest timestamp. Refuse the batch if a difference might not fit into 64 bits."""
     if not {*map(type, deltas)} <= {int}:
         _refuse("has timestamps that are not integers")
 
@@ -97,7 +98,7 @@ def _checked_max_timestamp(base_timestamp: int, deltas: Sequence[int]) -> int:
     highest_allowed = LATEST_TIMESTAMP if lowest < 0 else MAX_TIMESTAMP
     if lowest < -LATEST_TIMESTAMP or latest > highest_allowed:
         _refuse(f"has timestamps from {earliest} to {latest}")
-    return latest
+    return earliest, latest
 
 
 def _decompressed(codec: int, payload: memoryview, max_bytes: int, budget: Budget) -> bytes | memoryview:

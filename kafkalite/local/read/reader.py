@@ -125,6 +125,12 @@ class LocalReader:
                 self._engine.check_open()
 
             reader = self._next_reader(deadline)
+            if reader.source.only_key is not None:
+                reader.log.skip_batches_without(reader.source.only_key)
+                if not reader.log.has_looked_up():
+                    self._give_way()
+                    continue
+
             start = max(reader.start, reader.log.offset)
             self._taken = reader, start
             # `select` may skip most batches, so decoding a whole run would be wasted.
@@ -144,9 +150,14 @@ class LocalReader:
             if columns.values:
                 return records
 
-            if self._wait is not None and reader.source.only_key is not None:
-                self._taken = None  # this batch is finished, even if `wait` raises
-                self._wait(NO_LOGS, always, Deadline(0))  # lets asyncio run other tasks during a scan
+            if reader.source.only_key is not None:
+                self._give_way()
+
+    def _give_way(self) -> None:
+        """Let asyncio run other tasks during the scan for a key."""
+        if self._wait is not None:
+            self._taken = None  # The last batch is finished, even if `wait` raises.
+            self._wait(NO_LOGS, always, Deadline(0))
 
     def _next_reader(self, deadline: Deadline | None) -> PartitionReader:
         """Return the next partition that has a batch. Raises StopIteration at the end, or at the deadline."""

@@ -25,7 +25,7 @@ from kafkalite.backend.topic_state import TopicState
 from kafkalite.storage.catalog import FIRST_USER_LOG
 from kafkalite.storage.cleaner import compaction, merging, retention, splitting, timestamps
 from kafkalite.storage.engine import Engine
-from kafkalite.storage.index import index, key_index, ledger
+from kafkalite.storage.index import index, key_index, ledger, zones
 from kafkalite.storage.index.ledger import key_of
 from kafkalite.system import disk
 from kafkalite.system.clock import Deadline
@@ -145,6 +145,14 @@ class _UpdatePass:
             self._has_deleted_batches = True
         return is_done
 
+    def _delete_zones(self, log_id: int, end: int) -> bool:
+        """Delete the rows of the zones before an offset; return whether none are left."""
+        if not end:
+            return True
+        keys, is_done = self._take_within_budget(zones.keys_before(self._transaction, log_id, end))
+        index.put_rows(self._transaction, [(key, None) for key in keys])
+        return is_done
+
     def _delete_rows(self, tables: Iterable[bytes], log_id: int) -> bool:
         """Delete a log's rows in these tables; return whether none are left."""
         for table in tables:
@@ -172,7 +180,7 @@ class _UpdatePass:
         """Update an existing log; return whether this pass is done with it. An internal log has no `topic`."""
         transaction = self._transaction
         start, _ = index.log_bounds(transaction, log_id)
-        if not self._delete_batches(log_id, start):
+        if not self._delete_batches(log_id, start) or not self._delete_zones(log_id, start):
             return False
         if not self._count_new_batches(log_id, topic):
             return False

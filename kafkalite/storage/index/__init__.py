@@ -6,6 +6,7 @@ Modules:
     index          the formats of the rows, and searches among them
     producers      the state of idempotent producers
     key_index      the offsets of each key's records
+    zones          where a log's late records are
     secondary      secondary indexes and sums
     ledger         the cleaner's tables
     replacements   the replacement hints

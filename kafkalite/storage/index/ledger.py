@@ -37,7 +37,7 @@ from kafkalite.storage.journal.segment import NUMBER_SHIFT
 
 TABLES: Final = tuple(bytes((number,)) for number in range(14, 20))
 CHANGED, TOTALS, DUE, SHARES, LIVE, MEMOS = TABLES
-LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.HISTORY, index.LOGS, index.CLEAN)
+LOG_TABLES: Final = (index.BATCHES, index.PRODUCERS, index.KEYS, index.HISTORY, index.ZONES, index.LOGS, index.CLEAN)
 """The other tables whose rows belong to a log. Its id is the first field of the key."""
 NOTHING_TO_FREE: Final = MEMOS + b"space"
 """The key of the row that describes the journal when no segment was left to free. Appending a copy deletes the row."""

@@ -192,6 +192,11 @@ class KafkaTopics:
     def settled_bounds(self, topic: TopicState) -> list[tuple[int, int]] | None:
         raise unsupported("projection()", "use a consumer group, or keep the topic in a kafkalite store or server")
 
+    def ranges_before(
+        self, topic: TopicState, starts: Mapping[int, int], timestamp_ms: int
+    ) -> dict[int, list[tuple[int, int]]]:
+        return {}  # Kafka finds only the first record at or after a time.
+
     def start_of_last(self, topic: TopicState, partition: int, end: int, max_bytes: int) -> int:
         return max(0, end - max(1, max_bytes // ESTIMATED_RECORD_BYTES))
 

@@ -4,6 +4,7 @@ A method of `Topics` or `Admin` that is not implemented here is sent to the serv
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import batched
 from typing import Any, Final
@@ -11,7 +12,7 @@ from typing import Any, Final
 from kafkalite.backend.protocols import Admin, KeyListPage, ReadBounds, Topics
 from kafkalite.backend.scheduled import Row, check_row
 from kafkalite.backend.topic_state import TopicState
-from kafkalite.errors import KafkaliteError, StorePermissionError
+from kafkalite.errors import KafkaliteError, StorePermissionError, UnsupportedError
 from kafkalite.formats.shapes import require
 from kafkalite.model import GroupInfo
 from kafkalite.network.client.connection import DEFAULT_TIMEOUT, ClusterConnection
@@ -32,10 +33,23 @@ METADATA_SECONDS: Final = 5.0
 """The age at which a producer looks up a topic again. The server refuses keys that an old state has routed wrongly."""
 MAX_CHANGE_SECONDS: Final = 24 * 3600.0
 """How long the server may work on a change that reads a whole topic."""
+MIN_SKIPPED_OFFSETS: Final = 10_000
+"""Each range of a read needs a new consumer, which costs about as much as fetching this many records."""
 
 
 def _forwarded(method: Callable[..., Any], connection: ClusterConnection) -> Callable[..., Any]:
     return lambda *arguments, **keywords: extensions.call(connection, method, *arguments, keywords=keywords)
+
+
+def _joined(ranges: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Join ascending ranges of offsets that are less than `MIN_SKIPPED_OFFSETS` apart."""
+    joined: list[tuple[int, int]] = []
+    for start, end in ranges:
+        if joined and start - joined[-1][1] < MIN_SKIPPED_OFFSETS:
+            joined[-1] = (joined[-1][0], end)
+        else:
+            joined.append((start, end))
+    return joined
 
 
 class ServerTopics:
@@ -104,6 +118,15 @@ class ServerTopics:
                 require("partitions", partitions is not None or 0 < len(numbers) <= topic.partition_count)
                 by_topic[topic.name] = {number: topic_bounds[number] for number in numbers}
         return ReadBounds(by_topic, min((page.position for page in pages), default=0))
+
+    def ranges_before(
+        self, topic: TopicState, starts: Mapping[int, int], timestamp_ms: int
+    ) -> dict[int, list[tuple[int, int]]]:
+        ranges: dict[int, list[tuple[int, int]]] = {}
+        with suppress(UnsupportedError):  # An older server does not know, so its partitions are scanned.
+            for page in batched(starts.items(), MAX_ITEMS, strict=False):
+                ranges |= extensions.call(self._connection, Topics.ranges_before, topic, dict(page), timestamp_ms)
+        return {partition: _joined(found) for partition, found in ranges.items()}
 
     def replacement_ends(self, topic: TopicState, starts: Mapping[int, int]) -> dict[int, int]:
         ends: dict[int, int] = {}

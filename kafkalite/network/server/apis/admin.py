@@ -20,7 +20,14 @@ from kafkalite.errors import UnknownTopicError, UnsupportedError
 from kafkalite.local.cleaning import delete_key
 from kafkalite.local.groups.admin import list_groups
 from kafkalite.local.read import key_list
-from kafkalite.local.read.log_reader import has_deletions, read_bounds, replacement_ends, settled_bounds, start_of_last
+from kafkalite.local.read.log_reader import (
+    has_deletions,
+    read_bounds,
+    replacement_ends,
+    settled_bounds,
+    start_of_last,
+)
+from kafkalite.local.read.time_ranges import ranges_before
 from kafkalite.model import AclOperation, BrokerInfo, GroupInfo, ResourceType, TopicPartition
 from kafkalite.network.protocol.apis.admin import ADMIN, MAX_ARGUMENT_BYTES, AdminRequest, AdminResponse
 from kafkalite.network.protocol.extension import ErrorDetails
@@ -325,6 +332,8 @@ _ROWS: Final = (
     Method(Topics.read_bounds, _needs("DESCRIBE", "TOPIC"), READS, _read_bounds),
     Method(Topics.settled_bounds, _needs("DESCRIBE", "TOPIC"), READS,
            handler=lambda call, topic: settled_bounds(call.broker.engine, topic)),
+    Method(Topics.ranges_before, _needs("READ", "TOPIC"), READS,
+           handler=lambda call, *arguments: ranges_before(call.broker.engine, *arguments)),
     Method(Topics.start_of_last, _needs("READ", "TOPIC"), READS,
            handler=lambda call, *arguments: start_of_last(call.broker.engine, *arguments)),
     Method(Topics.replacement_ends, _needs("DESCRIBE", "TOPIC"), READS,

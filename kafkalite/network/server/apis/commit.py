@@ -309,7 +309,8 @@ def _letter(
 
     pending.letter = letter
     header = letter.batch.envelope._replace(base_timestamp=now_ms)
-    return _append(batch, topic, letter.batch._replace(envelope=header, max_timestamp=now_ms), now_ms)
+    stamped = letter.batch._replace(envelope=header, min_timestamp=now_ms, max_timestamp=now_ms)
+    return _append(batch, topic, stamped, now_ms)
 
 
 def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms: int) -> tuple[Append, int]:
@@ -334,7 +335,9 @@ def _append(batch: CommitBatch, topic: TopicState, checked: CheckedBatch, now_ms
     if topic.settings["message_timestamp_type"] == "LogAppendTime":
         attributes = attributes | LOG_APPEND_TIME
         max_timestamp = now_ms
-    sealed = envelope.seal(payload, header.count, header.base_timestamp, max_timestamp, attributes)
+    sealed = envelope.seal(
+        payload, header.count, header.base_timestamp, max_timestamp, attributes, min_timestamp=checked.min_timestamp
+    )
 
     ids = _schedule_ids(batch, header.count)
     expected = None if batch.expected_end_offset == NO_OFFSET else batch.expected_end_offset

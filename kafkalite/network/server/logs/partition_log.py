@@ -626,7 +626,7 @@ def _seal(produced: ProducedBatch) -> SealedBatch:
     if isinstance(checked, KafkaliteError):
         raise checked
 
-    sealed = checked[0].batch
+    sealed = checked[0].batch._replace(min_timestamp=checked[1].min_timestamp)
     max_timestamp = checked[1].max_timestamp
     attributes, _, base_timestamp, *_ = envelope.FIELDS.unpack(sealed.fields)
     if attributes & TRANSACTIONAL and produced.transactional_id is None:
@@ -658,6 +658,7 @@ def _seal(produced: ProducedBatch) -> SealedBatch:
         sealed.producer_epoch,
         sealed.base_sequence,
         magic=sealed.magic,
+        min_timestamp=sealed.min_timestamp,
     )
 
 

@@ -179,4 +179,5 @@ def _recompressed(topic: TopicState, batch: SealedBatch, codec: int) -> SealedBa
         batch.producer_epoch,
         batch.base_sequence,
         magic=batch.magic,
+        min_timestamp=batch.min_timestamp,
     )

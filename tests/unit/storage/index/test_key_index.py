@@ -56,5 +56,5 @@ def test_table_prefixes_are_unique() -> None:
     tables = [
         value for name, value in vars(index).items() if type(value) is bytes and len(value) == 1 and name != "COPY"
     ]
-    assert sorted(tables) == [bytes([number]) for number in (*range(1, 14), 20)]
+    assert sorted(tables) == [bytes([number]) for number in (*range(1, 14), 20, 21)]
     assert not set(tables) & set(ledger.TABLES)
