@@ -115,23 +115,21 @@ class Allocator:
         def clean(effort: Effort) -> None:
             self.on_full(effort, needed, min(deadline.left(), max_wait))
 
-        def attempt(as_priority: Priority) -> None:
+        def attempt(as_priority: Priority) -> bool:
             if needed:
-                self.prepare(needed, deadline, as_priority)
-            else:
-                self._admit(deadline, as_priority)
+                return self._try_prepare(needed, deadline, as_priority)
+            return self._admit(deadline, as_priority)
 
         remedies = self._remedies(priority, clean)
         number_before = self._next_segment_number()
         for remedy in remedies:
             try:
                 # The lowest priority leaves the reserve untouched.
-                attempt(Priority.APPEND)
+                if attempt(Priority.APPEND):
+                    return
             except StoreFullError as error:
                 # The traceback must not keep the files open whose space the remedy is about to free.
                 disk.release_files(error)
-            else:
-                return
 
             with contextlib.suppress(StoreFullError, StoreBusyError):
                 remedy()
@@ -142,7 +140,8 @@ class Allocator:
                 # The operation may fit into the new segment, so let the caller try again.
                 return
 
-        attempt(priority)
+        if not attempt(priority):
+            raise self._store.space.full_error(_min_segment_size(needed) if needed else 0)
 
     def _remedies(self, priority: Priority, clean: Callable[[Effort], None]) -> list[Callable[[], None]]:
         """Return the ways in which this thread can free space for an operation, in the order to try them."""
@@ -215,17 +214,17 @@ class Allocator:
                 self._shrink_index()
             self._admit(Deadline(SHORT_TIMEOUT), Priority.APPEND)
 
-    def _admit(self, deadline: Deadline, priority: Priority) -> None:
-        """Let a full store accept operations of this priority again, or raise `StoreFullError`."""
+    def _admit(self, deadline: Deadline, priority: Priority) -> bool:
+        """Let a full store accept operations of this priority again. Returns False if there is no room for them."""
         store = self._store
 
-        def admit() -> None:
+        def admit() -> bool:
             store.check_open()
             # This thread holds SPARE, so any grant for a segment is that of a process that was killed.
             store.space.end_grant(SEGMENT)
-            store.locks.write.holding(deadline.timeout(), store.space.admit, priority)
+            return store.locks.write.holding(deadline.timeout(), store.space.admit, priority)
 
-        store.locks.spare.holding(deadline.timeout(), admit)
+        return store.locks.spare.holding(deadline.timeout(), admit)
 
     def _drop_large_spare(self) -> None:
         """Remove a prepared segment that was sized for more room than there is now."""
@@ -304,12 +303,22 @@ class Allocator:
 
     def prepare(self, needed: int, deadline: Deadline, priority: Priority = Priority.APPEND) -> None:
         """Make sure that the next segment is prepared, with room for `needed` bytes."""
-        self._store.locks.spare.holding(deadline.timeout(), self._prepare_next, needed, deadline, priority)
+        if not self._try_prepare(needed, deadline, priority):
+            raise self._store.space.full_error(_min_segment_size(needed))
+
+    def _try_prepare(self, needed: int, deadline: Deadline, priority: Priority) -> bool:
+        """Like `prepare`, but return False if the segment gets no grant."""
+        if not self._store.locks.spare.holding(deadline.timeout(), self._prepare_next, needed, deadline, priority):
+            return False
         # A commit sets this flag to request the next segment. While it is set, commits call `prepare_later`.
         self._store.committer.wants_segment = False
+        return True
 
-    def _prepare_next(self, needed: int, deadline: Deadline, priority: Priority) -> None:
-        """Create and announce the next segment, unless the spare is large enough. The caller holds SPARE."""
+    def _prepare_next(self, needed: int, deadline: Deadline, priority: Priority) -> bool:
+        """Create and announce the next segment, unless the spare is large enough. The caller holds SPARE.
+
+        Returns False if the segment gets no grant.
+        """
         store = self._store
         # The engine may have been closed while this thread waited for SPARE.
         store.check_open()
@@ -318,30 +327,32 @@ class Allocator:
         # because LMDB cannot reuse the pages that are freed while a snapshot is open.
         positions = store.locks.write.holding(deadline.timeout(), store.index.positions)
         # Each segment keeps room for the END frame that a roll writes, which is only a frame header.
-        needed_with_end_frame = needed + frame.HEADER_SIZE
-        if positions.spare_size >= segment.HEADER_SIZE + needed_with_end_frame:
-            return
+        if positions.spare_size >= segment.HEADER_SIZE + needed + frame.HEADER_SIZE:
+            return True
 
         # Withdraw a spare that is too small, so that no commit rolls into it while it is overwritten.
         number = segment.number_of(positions.tail) + 1
         is_still_next = self.announce(number, 0, deadline.timeout())
         if not is_still_next:
-            return
+            return True
 
         # Each segment may be twice as large as the last, except where the leader has chosen a follower's size.
-        min_size = segment.min_size_for(needed_with_end_frame)
+        min_size = _min_segment_size(needed)
         is_sized_by_leader = store.is_following and needed != 0
         max_size = min_size if is_sized_by_leader else 2 * positions.segment_size
         try:
-            size = self.create(number, min_size, max_size, priority)
+            size = self._try_create(number, min_size, max_size, priority)
         except StoreFullError as error:
             # A quota, or a limit on the size of files, may still allow a smaller segment.
             disk.release_files(error)
-            size = self.create(number, min_size, min_size, priority)
+            size = self._try_create(number, min_size, min_size, priority)
+        if not size:
+            return False
 
         self.announce(number, size, deadline.timeout())
         if not segment.is_small(positions.segment_size):  # A small store has nothing that is worth a cleaning.
             self.on_new_segment()
+        return True
 
     def prepare_for_leader(self, size: int, on_progress: Callable[[], object]) -> None:
         """Prepare a follower's next segment with at least the size that its leader has requested."""
@@ -397,11 +408,21 @@ class Allocator:
 
     def create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
         """Create an empty segment, as large as there is room for, and return its size. The caller holds SPARE."""
+        size = self._try_create(number, min_size, max_size, priority)
+        if not size:
+            raise self._store.space.full_error(min_size)
+        return size
+
+    def _try_create(self, number: int, min_size: int, max_size: int, priority: Priority) -> int:
+        """Like `create`, but return 0 if the segment gets no grant."""
         store = self._store
         # A spare that was withdrawn may still exist. Its space is freed before the room is measured.
         store.journal.remove([number])
 
         size = store.locks.write.holding(TIMEOUT, store.space.grant_segment, min_size, max_size, priority)
+        if not size:
+            return 0
+
         try:
             # With `zeros`, the whole segment is written now. Otherwise its space is only allocated.
             zeros = store.is_following or store.settings()["durability"] != "none"
@@ -428,3 +449,8 @@ class Allocator:
 
     def _next_segment_number(self) -> int:
         return segment.number_of(self._store.index.positions().tail) + 1
+
+
+def _min_segment_size(needed: int) -> int:
+    """Return the size of the smallest segment that holds `needed` bytes and its END frame."""
+    return segment.min_size_for(needed + frame.HEADER_SIZE)

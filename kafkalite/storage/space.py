@@ -10,7 +10,7 @@ where they keep other processes from getting the same bytes.
 
 For example, on a disk with 100 KiB left:
 
-1. An append needs a new segment of 512 KiB. `grant_segment` finds no room for APPEND, and raises `StoreFullError`.
+1. An append needs a new segment of 512 KiB. `grant_segment` finds no room for APPEND, so the append is refused.
 2. The user deletes a topic, and that commit needs the segment too. There is room for FREEING, so 512 KiB of the reserve
    are released. `SharedPage.is_full` now refuses appends in every process, or they would fill the new segment.
 3. The cleaner frees the topic's segments, and `refill` extends the reserve's file again.
@@ -21,7 +21,8 @@ Three things grow, and each asks here first, under WRITE: the journal (`grant_se
 then gets a part of the reserve. So does a write to the journal on btrfs, where even overwriting takes space
 (`system.disk`).
 
-This module never frees anything: `storage.allocator` runs the cleaner before an append fails.
+This module never frees anything: `storage.allocator` runs the cleaner before an append fails. It asks again
+after each remedy, so a refusal measures the store only once, and `full_error` explains only the last one.
 """
 
 import contextlib
@@ -85,7 +86,9 @@ class Space:
 
     def used_bytes(self) -> int:
         """Return the disk space of all files, and of the grants."""
-        place = self._locate()
+        return self._used_bytes(self._locate())
+
+    def _used_bytes(self, place: Place) -> int:
         unfinished_checkpoint = place.run / place.checkpoint.name
         checkpoint_bytes = disk.path_size(place.checkpoint) + disk.path_size(unfinished_checkpoint)
         reserve_bytes = disk.path_size(place.reserve)
@@ -100,7 +103,9 @@ class Space:
 
     def room(self, priority: Priority) -> int:
         """Return how many more bytes an operation may take; negative if space that it must leave is in use."""
-        usage = self._usage()
+        return self._room(self._usage(), priority)
+
+    def _room(self, usage: Usage, priority: Priority) -> int:
         if self.may_exceed_bound and priority is not Priority.APPEND:
             usage = usage._replace(bound=0)
         return space_rules.room(usage, priority)
@@ -119,7 +124,7 @@ class Space:
         # The size of the files matters only with a bound.
         if not bound:
             return Usage(bound, segment_bytes, 0, free, state)
-        used = self.used_bytes() - reserve_bytes
+        used = self._used_bytes(place) - reserve_bytes
         return Usage(bound, segment_bytes, used, free, state, self._index.read(index.live_bytes))
 
     def may_add_keys(self) -> bool:
@@ -133,7 +138,7 @@ class Space:
     # Taking space, under WRITE
 
     def grant_segment(self, min_size: int, max_size: int, priority: Priority) -> int:
-        """Grant space for the next segment, and return its size. Raises `StoreFullError`.
+        """Grant space for the next segment, and return its size, or 0 if there is no room.
 
         If it has to come from the reserve, it gets only `min_size`. The caller holds SPARE, the lock for preparing
         segments, until it has created the segment and called `end_grant`.
@@ -143,9 +148,10 @@ class Space:
         # A follower makes no commit that would notice a change of the bound.
         self._index.set_bound(self._bound())
 
+        usage = self._usage()
         preferred_size = max(min_size, min(max_size, self.segment_limit()))
         # `fit` returns a size between the two limits that takes no more than the room, or 0 if there is none.
-        size = self._segments.fit(min_size, preferred_size, self.room(Priority.APPEND))
+        size = self._segments.fit(min_size, preferred_size, self._room(usage, Priority.APPEND))
         if size:
             # The reserve would be several times the size of a store that only outgrows its small segments.
             stays_small = size <= segment.FIRST_SIZE and segment.is_small(self._segments.used_bytes())
@@ -156,9 +162,9 @@ class Space:
                 self._index.prepare_for_growth()
         else:
             if priority > Priority.APPEND:
-                size = self._segments.fit(min_size, min_size, self.room(priority))
+                size = self._segments.fit(min_size, min_size, self._room(usage, priority))
             if not size:
-                raise self._full_error(min_size)
+                return 0
             self.release(size)
 
         self._page.grants[SEGMENT] = size
@@ -179,14 +185,15 @@ class Space:
         with contextlib.suppress(ValueError):
             self._page.grants[grant] = 0
 
-    def admit(self, priority: Priority, size: int = 0) -> None:
-        """Let a full store accept operations of this priority again, or raise `StoreFullError`.
+    def admit(self, priority: Priority, size: int = 0) -> bool:
+        """Let a full store accept operations of this priority again. Returns False if there is no room for them.
 
         If there is room even for appends, the reserve is restored, and the store is no longer full. `size` is that of
         a segment for which the caller has already found such room.
         """
-        append_room = self.room(Priority.APPEND)
-        total_room = self.room(Priority.FREEING)
+        usage = self._usage()
+        append_room = self._room(usage, Priority.APPEND)
+        total_room = self._room(usage, Priority.FREEING)
         can_append = size > 0 or append_room >= 0
         # A freed range counts only while the part of the reserve that is kept for FREEING alone is still available.
         if not can_append and total_room >= RESERVED_FROM[Priority.DRAINING]:
@@ -196,11 +203,12 @@ class Space:
         if can_append:
             self._extend_reserve(min(RESERVE_BYTES, total_room))
             self._page.is_full[0] = Priority.APPEND
-        elif priority > Priority.APPEND and space_rules.may_fill_segment(self._usage(), priority):
+        elif priority > Priority.APPEND and space_rules.may_fill_segment(usage, priority):
             # Appends stay refused, but this priority may use the rest of a segment that came from the reserve.
             self._page.is_full[0] = priority
         else:
-            raise self._full_error(0)
+            return False
+        return True
 
     def _has_free_range(self, room: int) -> bool:
         """Return whether a segment fits in a freed range inside a single file, although the file may not grow.
@@ -234,9 +242,10 @@ class Space:
 
         Returns False if the reserve was already empty.
         """
+        usage = self._usage()
         lowest_accepted = Priority.FREEING
         for priority in Priority:
-            if priority > Priority.APPEND and self.room(priority) >= size:
+            if priority > Priority.APPEND and self._room(usage, priority) >= size:
                 lowest_accepted = priority
                 break
 
@@ -284,32 +293,35 @@ class Space:
                     "change this many keys in one commit: send fewer tombstones at a time, or raise the limit"
                 )
             if self.room(Priority.FREEING) < INDEX_INCREMENT:
-                raise self._full_error(INDEX_INCREMENT)
+                raise self.full_error(INDEX_INCREMENT)
             self.release(INDEX_INCREMENT)
         return max(INDEX_INCREMENT, growth - growth % INDEX_INCREMENT)
 
-    def _full_error(self, size: int) -> StoreFullError:
+    def full_error(self, size: int) -> StoreFullError:
         """Return the error for `size` bytes that do not fit, with the limit that applies and what would help."""
         place = self._locate()
         bound = self._bound()
+        usage = self._usage()
+        used_bytes = self._used_bytes(place)
+        append_room = self._room(usage, Priority.APPEND)
 
         # The state of the internal logs is mentioned only if it reserves a noticeable share of the store.
         fix = "delete records or lower their retention"
-        state_reserve = 2 * self._usage().state
-        if state_reserve > self.used_bytes() // 8:
+        state_reserve = 2 * usage.state
+        if state_reserve > used_bytes // 8:
             fix = (
                 "delete the groups or topics whose offsets, retries and scheduled records keep "
                 f"{state_reserve} bytes reserved"
             )
 
         is_bounded_file = bound > 0 and self._segments.is_single_file
-        if is_bounded_file and self.room(Priority.APPEND) >= size > segment.FIRST_SIZE:
+        if is_bounded_file and append_room >= size > segment.FIRST_SIZE:
             return StoreFullError(
                 f"{place.path} has no free range of {size} bytes in one piece, and max_store_bytes={bound} keeps the "
                 "file from growing: split the commit, run `kafkalite vacuum`, or raise the limit"
             )
 
-        is_limited_by_disk = not bound or _free_bytes(place) < bound - self.used_bytes()
+        is_limited_by_disk = not bound or _free_bytes(place) < bound - used_bytes
         if is_limited_by_disk:
             return StoreFullError(
                 f"the disk of {place.path} is full: {_free_bytes(place)} bytes are free, but the store needs "
@@ -321,17 +333,17 @@ class Space:
         unused = self._index.unused_bytes()
         length = self._index.map.length()
         is_index_bloated = unused > max(MIB, length // 3)
-        if is_index_bloated and length - unused < self.room(Priority.FREEING):
+        if is_index_bloated and length - unused < self._room(usage, Priority.FREEING):
             fix += ", close the store in any other process so that its index can shrink"
 
         is_too_long = self._segments.is_single_file and disk.used_bytes(place.file) > bound
         largest_size = max(region.size for region in self._segments.regions())
         has_oversized_file = is_index_bloated or is_too_long or largest_size > 2 * self.segment_limit()
-        if has_oversized_file or self._has_free_range(self.room(Priority.APPEND)):
+        if has_oversized_file or self._has_free_range(append_room):
             fix += ", run `kafkalite vacuum`"
 
         return StoreFullError(
-            f"{place.path} is full: it uses {self.used_bytes()} bytes, {length} of them for its index, and "
+            f"{place.path} is full: it uses {used_bytes} bytes, {length} of them for its index, and "
             f"max_store_bytes={bound} leaves no room for {size or 'any'} more beside its reserve: {fix}, or raise the "
             "limit, then try again"
         )

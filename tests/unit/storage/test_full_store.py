@@ -5,6 +5,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -373,3 +374,22 @@ def test_a_vacuum_does_not_join_a_logs_copies_in_one_segment(open_store: OpenSto
     before, after, _ = kafkalite.vacuum(path)
     assert after < before
     assert {region.size for region in engine_of(open_store(path)).journal.segments.regions()} == {FIRST_SIZE}
+
+
+@pytest.mark.parametrize("size", [100, 300_000])
+def test_a_refused_append_measures_the_store_once_for_each_remedy(
+    open_store: OpenStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    store = open_store(tmp_path / "store", max_store_bytes=BOUND, durability="none")
+    topic = store.topic("events")
+    for fill_size in (300_000, 10_000, 100):
+        value = random.randbytes(fill_size)
+        fill(lambda _, value=value: topic.append(value))  # type: ignore[misc]
+    segments = engine_of(store).journal.segments
+    used_bytes = Mock(wraps=segments.used_bytes)
+    monkeypatch.setattr(segments, "used_bytes", used_bytes)
+
+    with pytest.raises(StoreFullError):
+        topic.append(random.randbytes(size))
+
+    assert 0 < used_bytes.call_count <= 12
