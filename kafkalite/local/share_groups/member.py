@@ -10,8 +10,10 @@ If the group has a dead letter topic, a record is archived only after its dead l
 """
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from operator import itemgetter
 from typing import Any, Final
 
 from kafkalite.backend.dead_letter import dead_letter
@@ -646,6 +648,7 @@ def report_archived(group_id: str, step: ShareStep) -> int:
                 subject = f"offsets {first} to {last} of {_display_name(key)}"
                 rarely.error("share group %r: %s have no dead letter: they are unreadable", group_id, subject)
 
+    sorted_letters = {key: sorted(letters, key=itemgetter(1)) for key, letters in step.letters.items()}
     total = 0
     for key, archived in step.archived:
         count = archived.last - archived.first + 1
@@ -658,17 +661,21 @@ def report_archived(group_id: str, step: ShareStep) -> int:
             _display_name(key),
             plural(archived.delivery_count, "delivery", "deliveries"),
             "it" if count == 1 else "them",
-            _dead_letter_outcome(step.letters.get(key, []), archived.first),
+            _dead_letter_outcome(sorted_letters.get(key, []), archived.first),
         )
     return total
 
 
 def _dead_letter_outcome(letters: Letters, offset: int) -> str:
-    """Say whether an archived record has a dead letter. `letters` are those of its step and partition."""
+    """Say whether an archived record has a dead letter. `letters` are those of its step and partition, by offset."""
     if not letters:
         return "no copy was kept, because this member has no dead letter topic"
-    if any(appends and first <= offset <= last for first, last, appends in letters):
-        return "a copy is in the dead letter topic"
+
+    index = bisect_left(letters, offset, key=itemgetter(1))
+    if index < len(letters):
+        first, _, appends = letters[index]
+        if appends and first <= offset:
+            return "a copy is in the dead letter topic"
     return "no copy could be made for the dead letter topic"
 
 
