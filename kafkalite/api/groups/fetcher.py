@@ -186,7 +186,7 @@ class Fetcher:
             lifecycle.before_waiting()
             partition: Hashable = member.ready(ends)
             has_records = partition is not None
-            if has_records and timer is not None and self._needs_backlogs(member, timer):
+            if has_records and timer is not None and self._needs_backlogs(timer):
                 partition = timer.due_partition(member, ends)
             if partition is not None:
                 return partition
@@ -228,10 +228,10 @@ class Fetcher:
             self._positions.begin_request(confirms=self.requester is POLL)
         self.requester = requester
 
-    def _needs_backlogs(self, member: Member[Any], timer: BatchTimer) -> bool:
+    def _needs_backlogs(self, timer: BatchTimer) -> bool:
         """Return whether the timer has to count the unread records before a ready partition is read."""
-        # The timer also lets partitions take turns, and a remote member fills its buffer while it counts.
-        return timer.max_wait > 0 or len(member.positions) > 1 or self._session.backend.is_remote
+        # A remote member fills its buffer while it counts, and the timer lets its partitions take turns.
+        return timer.max_wait > 0 or self._session.backend.is_remote
 
     def _take(
         self, partition: Hashable, limit: int | None, ends: Ends, deadline: Deadline, timer: BatchTimer | None

@@ -3,7 +3,7 @@
 Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
 `LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
 records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`),
-unless it is the only one.
+unless it is the only one. For `ConsumerGroup.batches(max_records=)`, a turn is only one batch (`end_turn`).
 
 The member file shows the confirmed positions to other processes. Any of them may step the group, and the member applies
 the change in its next `sync`.
@@ -58,6 +58,8 @@ class OwnedPartitions:
         self.paused: set[int] = set()
         self._pending = PendingLogs(engine)
         self._turns = self._pending.turns
+        self._is_turn_over = False
+        """Whether `ready` must look for changed partitions first, even if the next one has records at hand."""
         self._interest: tuple[set[int], Interest] | None = None
         """The cache of `interest`: the partitions that it last excluded, and its result."""
 
@@ -264,11 +266,12 @@ class OwnedPartitions:
         """
         turns = self._turns
         log_id = next(iter(turns), None)
-        if log_id is not None and self._may_read(log_id, ends):
+        if log_id is not None and not self._is_turn_over and self._may_read(log_id, ends):
             reader = self.readers[log_id]
             if reader.has_rest or reader.log.has_looked_up():
                 return log_id  # the current turn continues, without reading the index
 
+        self._is_turn_over = False
         if log_id is not None and len(self.readers) == 1:
             # A sole partition keeps its turn, because looking it up takes no longer than finding what has changed.
             if self._may_read(log_id, ends) and self.has_next(log_id):
@@ -291,6 +294,11 @@ class OwnedPartitions:
                 # `PendingLogs.update` gives the partition another turn when it changes.
                 del turns[log_id]
         return None
+
+    def end_turn(self, log_id: int) -> None:
+        """Let all other partitions go before this one's next records. Its reader keeps what it has looked up."""
+        self._turns.move_to_end(log_id)
+        self._is_turn_over = True
 
     def backlogs(self, ends: Mapping[int, int] | None, max_records: int) -> dict[int, Backlog]:
         """Return the backlog of each partition that has a record before its end in `ends`."""

@@ -336,6 +336,7 @@ class LocalMember:
         first = self.take(partition, max_records, ends)
         if first is None:
             return None
+        self._assignment.end_turn(partition)
         if len(first.columns.offsets) == max_records and not self._config.is_worker:
             return first
         return self._assignment.fill_batch(partition, first, max_records, ends)

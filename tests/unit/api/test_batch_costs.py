@@ -74,3 +74,21 @@ def test_a_batch_of_a_stage_repeats_no_work(store: Store, group: ConsumerGroup[A
     assert calls["Flusher.wait"] == 1
     assert calls["Committer.submit"] == 1
     assert calls["Engine.read"] == 0
+
+
+def test_a_batch_costs_no_more_with_many_partitions(store: Store) -> None:
+    call_counts = []
+    for partition_count in (2, 32):
+        topic = store.topic(f"orders-{partition_count}", partitions=partition_count)
+        for partition in range(partition_count):
+            topic.append_many([b"order"] * 3 * BATCH_RECORDS, partition=partition)
+
+        with store.consumer_group(topic.name, topic, enable_auto_commit=False) as member:
+            batches = member.batches(max_records=BATCH_RECORDS, until="end")
+            next(batches)
+            with counting_calls() as calls:
+                next(batches)
+        call_counts.append(calls.total())
+
+    few, many = call_counts
+    assert many <= few

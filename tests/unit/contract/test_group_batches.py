@@ -57,6 +57,22 @@ def test_only_the_batches_before_the_last_request_are_confirmed(store: Store) ->
         assert [record.value for record in group.records(until="end")] == list(range(1000, 3000))
 
 
+@only("file")
+def test_partitions_take_turns_after_each_batch_even_one_that_was_empty(store: Store) -> None:
+    topic = store.topic("t", partitions=3, value=int)
+    for partition in (1, 2):
+        topic.append_many(range(100), partition=partition)
+
+    with store.consumer_group("g", topic) as group:
+        batches = group.batches(max_records=10)
+        first_partitions = [batch.partition for batch in islice(batches, 6)]
+        topic.append(0, partition=0)
+        next_partitions = [batch.partition for batch in islice(batches, 3)]
+
+    assert first_partitions in ([1, 2] * 3, [2, 1] * 3)
+    assert sorted(next_partitions) == [0, 1, 2]
+
+
 @everywhere
 def test_a_full_batch_does_not_wait_for_another_partition(store: Store) -> None:
     topic = store.topic("t", partitions=3, value=int)
