@@ -6,6 +6,7 @@ It computes a target assignment outside of the transaction, and installs it only
 
 A member that keeps its partitions needs no step. It reads its own record and continues, so it never waits for another
 process that holds WRITE (`_is_unchanged`). The heartbeat thread computes its targets and deadlines (`refresh`).
+Nor does a member send a heartbeat only to learn the outcome of its own join or target (`_heartbeat`).
 
 A commit of offsets reads in its transaction what the member owns, and refuses partitions that now belong to another
 member. It does not wait for a flush: a lost commit only means that records are read again.
@@ -17,7 +18,7 @@ import contextlib
 import weakref
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from itertools import filterfalse
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kafkalite.backend.operation import Append
 from kafkalite.backend.topic_state import TopicState, matching
@@ -61,6 +62,14 @@ MAX_CLIENT_ID_BYTES: Final = 100
 
 Offsets = Mapping[int, int]
 """Next offsets by log id."""
+
+
+class SteppedGroup(NamedTuple):
+    """A group as a step has left it. That is its current state for as long as both numbers are unchanged."""
+
+    group: GroupStateMachine
+    page_epoch: int
+    catalog: int
 
 
 class Membership:
@@ -122,6 +131,8 @@ class Membership:
         self._encoder = OffsetCommits(group_id)
         self._read_page_epoch = -1
         """The page epoch at the last `sync`."""
+        self._joined: SteppedGroup | None = None
+        """The outcome of `join`, until the next `sync`."""
         self._applied_page_epoch = -1
         """The page epoch up to which the member has adjusted its partitions and positions."""
 
@@ -191,11 +202,13 @@ class Membership:
         self._patterns = patterns
         matched = self._engine.read(self.matching_topics, patterns) if self._host == LOCAL_HOST else ()
         join_event = self._join_event(tuple(sorted({*topics, *matched})))
-        group = self._step(lambda group: [*self._replacement_events(group), *self._expiry_events(group), join_event])
+        joined = self._step(lambda group: [*self._replacement_events(group), *self._expiry_events(group), join_event])
 
         if self.owned:
             # The member only changed its subscription. `sync` would find its partitions unchanged, and return early.
-            self._ensure_target(group)
+            self._ensure_target(joined.group)
+        else:
+            self._joined = joined
 
     def _replacement_events(self, group: GroupStateMachine) -> list[Event]:
         """Return the events that let this member replace a static member whose process has exited."""
@@ -256,6 +269,9 @@ class Membership:
 
         It owns the latter until `release`. Raises `FencedMemberError`.
         """
+        last_step = self._joined
+        self._joined = None
+
         # The page epoch is always read before the group, so that `has_changed` notices a change in between.
         page_epoch = self.page.epochs[self.epoch_cell]
         if self._is_unchanged(page_epoch):
@@ -264,14 +280,14 @@ class Membership:
             self.on_activity()
             return frozenset(self.owned), NONE
 
-        # Reporting changed topics or installing a target changes the group again, so another heartbeat follows.
+        # Reporting changed topics or installing a target changes the group again, so another round follows.
         for _ in range(MAX_SYNC_HEARTBEATS):
-            self._read_page_epoch = self.page.epochs[self.epoch_cell]
-            group = self._step(self._heartbeat_events)
-            has_current_target = group.target_epoch == group.epoch
-            if has_current_target and self._report_topic_changes():
-                continue
-            if has_current_target or not self._compute_target():
+            group = self._heartbeat(last_step)
+            if group.target_epoch == group.epoch:
+                last_step = self._report_topic_changes(group)
+            else:
+                last_step = self._compute_target(group)
+            if last_step is None:
                 break
 
         member = group.members[self.member_id]
@@ -280,6 +296,20 @@ class Membership:
         self.is_reconciled = member.state is MemberState.STABLE and is_at_target_epoch
         already_lost = frozenset(self.owned) - member.owned
         return member.assigned, member.revoking | already_lost
+
+    def _heartbeat(self, last_step: SteppedGroup | None) -> GroupStateMachine:
+        """Report the partitions that the member has released, and return the current group.
+
+        That needs no step if the member has nothing to release, and its `last_step` is still the group's last.
+        """
+        self._read_page_epoch = self.page.epochs[self.epoch_cell]
+        if last_step is not None:
+            group, page_epoch, catalog = last_step
+            is_current = page_epoch == self._read_page_epoch and catalog == self._engine.positions().catalog
+            member = group.members.get(self.member_id)
+            if is_current and member is not None and not member.is_away and not member.revoking:
+                return group
+        return self._step(self._heartbeat_events).group
 
     def _is_unchanged(self, page_epoch: int) -> bool:
         """Return whether the member's partitions are unchanged at this page epoch. If so, update the member's epoch.
@@ -336,7 +366,7 @@ class Membership:
     def _ensure_target(self, group: GroupStateMachine) -> None:
         """Compute a target assignment if the group has none for its current epoch."""
         if group.members and group.target_epoch < group.epoch:
-            self._compute_target()
+            self._compute_target(group)
 
     def _heartbeat_events(self, group: GroupStateMachine) -> list[Event]:
         """Return a heartbeat at the member's recorded epoch, with the partitions that it still owns."""
@@ -375,7 +405,7 @@ class Membership:
         Unless `is_final`, a static member only becomes away.
         """
         try:
-            group = self._step(lambda _: [Leave(self.member_id, is_final=is_final)])
+            group = self._step(lambda _: [Leave(self.member_id, is_final=is_final)]).group
         except FencedMemberError:
             self.end()
             return
@@ -396,7 +426,7 @@ class Membership:
 
     def remove(self) -> None:
         """Remove the member from the group. The heartbeat thread calls this."""
-        group = self._step(lambda _: [Fence(self.member_id)])
+        group = self._step(lambda _: [Fence(self.member_id)]).group
         self._ensure_target(group)
 
     def start_waiting(self) -> None:
@@ -417,22 +447,22 @@ class Membership:
         That removes the members that did not revoke partitions or return in time. `is_late` means that the calling
         thread was itself delayed, and extends their deadlines instead.
         """
-        group = self._step(lambda _: [Tick(is_late=is_late)])
+        group = self._step(lambda _: [Tick(is_late=is_late)]).group
         self._ensure_target(group)
 
     # Steps
 
-    def _step(self, prepare: Callable[[GroupStateMachine], Sequence[Event]]) -> GroupStateMachine:
+    def _step(self, prepare: Callable[[GroupStateMachine], Sequence[Event]]) -> SteppedGroup:
         """Apply the events that `prepare` returns for the current group, under WRITE, and return the changed group.
 
         Raises `FencedMemberError` if the group refuses an event.
         """
-        group: GroupStateMachine | None = None
+        stepped: SteppedGroup | None = None
         result = StepResult()
         version = 0
 
         def decide(snapshot: Snapshot) -> list[Append]:
-            nonlocal group, result, version
+            nonlocal stepped, result, version
             loaded = self._load(snapshot)
             # This raises `ConfigError` for a share group, or a classic group that cannot become a consumer group.
             refuse_other_type(self._engine, snapshot, self.group_id, may_upgrade=True)
@@ -441,7 +471,8 @@ class Membership:
             except GroupError as error:
                 raise FencedMemberError(str(error)) from error
 
-            group = loaded.group
+            # The page epoch is raised only under WRITE, so this one belongs to the changed group.
+            stepped = SteppedGroup(loaded.group, self.page.epochs[self.epoch_cell], snapshot.positions.catalog)
             self._initial_topics = loaded.initial_topics
             version = snapshot.version()
             if not result.records:
@@ -451,62 +482,51 @@ class Membership:
             return [internal_logs.append_of(OFFSETS_LOG, result.records)]
 
         self._engine.decide(decide, waits=False)
-        assert group is not None
+        assert stepped is not None
 
         result.deactivate_files(self._engine.member_files)
         if result.is_changed:
             self._engine.wakeup.notify_groups([self.epoch_cell])
-        self.record_deadline(group.next_deadline(), version)
-        return group
+        self.record_deadline(stepped.group.next_deadline(), version)
+        return stepped
 
-    def _compute_target(self) -> bool:
+    def _compute_target(self, group: GroupStateMachine) -> SteppedGroup | None:
         """Compute the target assignment for the group's epoch. Another member may install one first.
 
-        Return False if only others can: the group chose a function that this member does not have, or the server has
+        Return None if only others can: the group chose a function that this member does not have, or the server has
         not yet added the members of the classic group, which still own their partitions.
         """
         if self._engine.read(lambda snapshot: served_members(self._engine, snapshot, self.group_id)):
-            return False
+            return None
 
-        def load_with_topics(snapshot: Snapshot) -> tuple[GroupStateMachine, dict[str, Sequence[int]]]:
-            loaded = self._load(snapshot)
-            names = sorted({name for member in loaded.group.members.values() for name in member.topics})
-            existing_topics = filter(None, map(loaded.topics.named, names))
-            return loaded.group, {topic.name: topic.log_ids for topic in existing_topics}
+        def find_logs(snapshot: Snapshot) -> dict[str, Sequence[int]]:
+            names = sorted({name for member in group.members.values() for name in member.topics})
+            existing_topics = filter(None, map(snapshot.topic, names))
+            return {topic.name: topic.log_ids for topic in existing_topics}
 
-        group, topics = self._engine.read(load_with_topics)
+        topics = self._engine.read(find_logs)
         strategy = self.settings["partition_assignment_strategy"]
         assignor = strategy if callable(strategy) else group.assignor(default="cooperative-sticky")
         if isinstance(assignor, str) and assignor not in ASSIGNORS:
-            return False
+            return None
 
         # The assignor runs without WRITE. The group ignores the target if its epoch has changed in the meantime.
         target = assign(assignor, group.subscriptions(), topics)
         install = Install(group.epoch, target)
-        self._step(lambda _: [install])
-        return True
+        return self._step(lambda _: [install])
 
-    def _report_topic_changes(self) -> bool:
-        """Notify the group of subscribed topics that were created, deleted or expanded. Return False if none were."""
+    def _report_topic_changes(self, group: GroupStateMachine) -> SteppedGroup | None:
+        """Report the topics that were created, deleted or expanded since the group's target, or return None."""
         if self._engine.positions().catalog == self.catalog:
-            return False
+            return None
 
-        def compare(snapshot: Snapshot) -> tuple[int, Event | None] | None:
-            loaded = self._load(snapshot)
-            if loaded.group.target_epoch < loaded.group.epoch:
-                return None
-            return snapshot.positions.catalog, self._topics_change(loaded, {})
+        def compare(snapshot: Snapshot) -> tuple[int, Event | None]:
+            return snapshot.positions.catalog, self._topics_change(snapshot, group, {})
 
-        comparison = self._engine.read(compare)
-        if comparison is None:
-            # The group has no current target to compare the topics with. A later call checks again.
-            return False
-
-        catalog, change = comparison
-        if change is not None:
-            self._step(lambda _: [change])
+        catalog, change = self._engine.read(compare)
+        stepped = None if change is None else self._step(lambda _: [change])
         self.catalog = catalog
-        return change is not None
+        return stepped
 
     def matching_topics(self, snapshot: Snapshot, patterns: tuple[str, ...]) -> tuple[str, ...]:
         """Return the topics that these patterns match. Only the first call examines all topics."""
@@ -521,16 +541,17 @@ class Membership:
 
     def add_topics(self, added: Mapping[str, Iterable[str]]) -> None:
         """Subscribe Kafka clients, by member id, to more topics. That is one step, and so needs one new target."""
-        change = self._engine.read(lambda snapshot: self._topics_change(self._load(snapshot), added))
+        change = self._engine.read(lambda snapshot: self._topics_change(snapshot, self._load(snapshot).group, added))
         if change is not None:
             self._step(lambda _: [change])
 
-    def _topics_change(self, loaded: LoadedGroup, added: Mapping[str, Iterable[str]]) -> TopicsChanged | None:
+    def _topics_change(
+        self, snapshot: Snapshot, group: GroupStateMachine, added: Mapping[str, Iterable[str]]
+    ) -> TopicsChanged | None:
         """Return the event that brings a group up to date with the store's topics, or None if it already is.
 
         `added` has further topics for Kafka clients, by member id.
         """
-        group = loaded.group
         patterns_in_use = {self._patterns, *(member.patterns for member in group.members.values())}
         for unused_patterns in self._matches.keys() - patterns_in_use:
             self._matches.pop(unused_patterns, None)
@@ -538,14 +559,14 @@ class Membership:
         subscriptions = {}
         for member in group.members.values():
             if member.patterns and not member.is_client:
-                subscriptions[member.member_id] = self.matching_topics(loaded.snapshot, member.patterns)
+                subscriptions[member.member_id] = self.matching_topics(snapshot, member.patterns)
         for member_id in added.keys() & group.members.keys():
             subscriptions[member_id] = tuple(sorted({*group.members[member_id].topics, *added[member_id]}))
 
         topic_names: set[str] = set()
         for member in group.members.values():
             topic_names.update(subscriptions.get(member.member_id, member.topics))
-        existing_topics = filter(None, map(loaded.topics.named, topic_names))
+        existing_topics = filter(None, map(snapshot.topic, topic_names))
         existing_logs = frozenset(log_id for topic in existing_topics for log_id in topic.log_ids)
 
         has_same_topics = all(group.members[member_id].topics == names for member_id, names in subscriptions.items())
