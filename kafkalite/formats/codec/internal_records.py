@@ -186,6 +186,10 @@ class OffsetCommit(OffsetKey):
         return super().value(newest if version is None else version)
 
 
+CommitFields = tuple[int, bytes, int, str]
+"""A commit's offset, topic id, time in ms and metadata."""
+
+
 class OffsetCommits:
     """Writes and reads commits of one group: values of version 4, and keys, which share a prefix per topic."""
 
@@ -210,17 +214,17 @@ class OffsetCommits:
             prefix = self._prefixes[topic] = key[: -self.PARTITION.size]
         return prefix + self.PARTITION.pack(partition)
 
-    def offset(self, key: bytes, value: bytes) -> tuple[int, bytes] | None:
-        """Return the offset and the topic id of a commit; None when a newer version wrote it."""
+    def offset(self, key: bytes, value: bytes) -> CommitFields | None:
+        """Return a commit's offset, and what describes it; None when a newer version wrote it."""
         if len(value) == self.WITH_TOPIC_ID.size:
-            version, offset, _, size, _, *tagged, topic_id = self.WITH_TOPIC_ID.unpack(value)
+            version, offset, _, size, timestamp_ms, *tagged, topic_id = self.WITH_TOPIC_ID.unpack(value)
             # An empty string has the length byte 1. There is one tagged field, with the tag 0.
             if (version, size, tagged) == (4, 1, [1, 0, UUID_SIZE]):
-                return offset, topic_id
+                return offset, topic_id, timestamp_ms, ""
         record = decode(CONSUMER_OFFSETS, key, value)
         if not isinstance(record, OffsetCommit):
             return None
-        return record.offset, record.topic_id
+        return record.offset, record.topic_id, record.commit_timestamp_ms, record.metadata
 
     def value(
         self,

@@ -341,13 +341,19 @@ def test_the_fast_encoder_of_commits_writes_an_offset_of_a_topic_without_an_id()
 def test_the_offset_of_a_commit_is_read_as_the_schema_reads_it(seed: int) -> None:
     record = record_of(OffsetCommit, seed)
     for commit in (record, replace(record, metadata=""), replace(record, metadata="", topic_id=NO_TOPIC_ID)):
-        assert OffsetCommits(commit.group_id).offset(commit.key(), commit.value()) == (commit.offset, commit.topic_id)
+        fields = OffsetCommits(commit.group_id).offset(commit.key(), commit.value())
+        assert fields == (commit.offset, commit.topic_id, commit.commit_timestamp_ms, commit.metadata)
 
 
 def test_the_offset_of_a_commit_of_another_version() -> None:
     commits = OffsetCommits(GROUP)
     key = OFFSET.key()
-    assert commits.offset(key, OFFSET.value(0)) == (OFFSET.offset, NO_TOPIC_ID)
+    assert commits.offset(key, OFFSET.value(0)) == (
+        OFFSET.offset,
+        NO_TOPIC_ID,
+        OFFSET.commit_timestamp_ms,
+        OFFSET.metadata,
+    )
     assert commits.offset(key, b"\0\x05" + OFFSET.value()[2:]) is None
 
 
