@@ -20,7 +20,7 @@ import contextlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from kafkalite import config
 from kafkalite.backend import retry_note
@@ -35,7 +35,13 @@ from kafkalite.formats.codec.group_records import (
     GroupMetadata,
     ShareGroupMemberMetadata,
 )
-from kafkalite.formats.codec.internal_records import OffsetCommit, OffsetCommits, check_group_id, group_prefix
+from kafkalite.formats.codec.internal_records import (
+    CommitFields,
+    OffsetCommit,
+    OffsetCommits,
+    check_group_id,
+    group_prefix,
+)
 from kafkalite.formats.codec.record import InternalRecord
 from kafkalite.formats.position_groups import is_position_group
 from kafkalite.local.groups import classic_log, joined_topics
@@ -44,9 +50,11 @@ from kafkalite.local.groups.group_log import (
     Committed,
     TopicLookup,
     belongs_to,
+    commits_by_topic,
     committed,
     existing_topic,
     groups,
+    is_offset_in,
     load_live_group,
     offset_records,
     offsets_of,
@@ -78,7 +86,7 @@ GroupType = Literal["Classic", "Consumer", "Share"]
 def list_groups(engine: Engine, is_wanted: Callable[[str], bool] | None = None) -> list[GroupInfo]:
     """Return the groups that have or had members, or have offsets, sorted by name. One may have the empty id."""
     try_remove_dead(engine)
-    return [_describe(engine, name) for name in group_ids(engine) if is_wanted is None or is_wanted(name)]
+    return _describe(engine, [name for name in group_ids(engine) if is_wanted is None or is_wanted(name)])
 
 
 def describe_group(engine: Engine, group_id: str) -> GroupInfo:
@@ -87,7 +95,7 @@ def describe_group(engine: Engine, group_id: str) -> GroupInfo:
     try_remove_dead(engine, group_id)
     if not engine.read(_exists, group_id):
         raise group_not_found(group_id)
-    return _describe(engine, group_id)
+    return _describe(engine, [group_id])[0]
 
 
 def group_ids(engine: Engine) -> list[str]:
@@ -417,10 +425,15 @@ def try_remove_dead(engine: Engine, *group_ids: str) -> None:
             heartbeat_service(engine).remove_dead_members(DESCRIBE_TIMEOUT, group_ids=group_ids)
 
 
-def _describe(engine: Engine, group_id: str) -> GroupInfo:
-    if engine.read(is_share_group, group_id):
-        return _describe_share_group(engine, group_id)
-    return _describe_consumer_group(engine, group_id)
+def _describe(engine: Engine, names: list[str]) -> list[GroupInfo]:
+    """Describe the groups with these ids."""
+    # All offsets are read before the bounds that the groups share, so that no offset is after its partition's end.
+    stored_groups = {group_id: engine.read(_read_consumer_group, engine, group_id) for group_id in names}
+    lags = _LagReader(engine)
+    return [
+        _describe_share_group(engine, group_id) if group is None else _describe_consumer_group(engine, group, lags)
+        for group_id, group in stored_groups.items()
+    ]
 
 
 def _describe_share_group(engine: Engine, group_id: str) -> GroupInfo:
@@ -523,43 +536,102 @@ def _describe_share_member(
     )
 
 
-def _describe_consumer_group(engine: Engine, group_id: str) -> GroupInfo:
-    """Describe a consumer or classic group, with its progress in each topic that it reads or has offsets for."""
+class _StoredGroup(NamedTuple):
+    """What one snapshot has about a consumer or classic group."""
 
-    def read_group(snapshot: Snapshot) -> tuple[GroupInfo, dict[tuple[str, int], OffsetCommit], list[TopicState]]:
-        group, lookup = load_live_group(engine, snapshot, group_id)
-        commits = {
-            (commit.topic, commit.partition): commit for commit in records_of_kind(snapshot, OffsetCommit, group_id)
-        }
-        classic = classic_log.classic_group(snapshot, group_id)
-        info = _outline_consumer_group(group, lookup) if classic is None else _outline_classic_group(engine, classic)
+    outline: GroupInfo
+    commits: dict[str, dict[int, CommitFields]]
+    topics: list[TopicState]
+    """The topics that the group reads or has offsets for."""
+    assigned_at_ms: int
 
-        names = {name for name, _ in commits}
-        names |= {name for member in group.members.values() for name in member.topics}
-        names |= {partition.topic for member in info.members for partition in member.partitions}
-        existing_topics = filter(None, map(lookup.named, sorted(names)))
-        return info, commits, list(existing_topics)
 
-    info, commits, topics = engine.read(read_group)
-    owners = {partition: member.member_id for member in info.members for partition in member.partitions}
+def _read_consumer_group(snapshot: Snapshot, engine: Engine, group_id: str) -> _StoredGroup | None:
+    """Read a consumer or classic group. Returns None for a share group."""
+    if is_share_group(snapshot, group_id):
+        return None
+
+    group, lookup = load_live_group(engine, snapshot, group_id)
+    commits = commits_by_topic(snapshot, group_id)
+    classic = classic_log.classic_group(snapshot, group_id)
+    info = _outline_consumer_group(group, lookup) if classic is None else _outline_classic_group(engine, classic)
+
+    names = set(commits)
+    names |= {name for member in group.members.values() for name in member.topics}
+    names |= {partition.topic for member in info.members for partition in member.partitions}
+    existing_topics = filter(None, map(lookup.named, sorted(names)))
+    return _StoredGroup(info, commits, list(existing_topics), _assigned_at_ms(snapshot, group_id))
+
+
+class _LagReader:
+    """Reads what several groups have in common only once: a topic's bounds, and what is left after an offset."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._bounds: dict[tuple[bytes, int], dict[int, tuple[int, int]]] = {}
+        self._lags: dict[tuple[int, int, int], tuple[int, int | None]] = {}
+
+    def bounds(self, topic: TopicState) -> dict[int, tuple[int, int]]:
+        """Return each partition's log start offset and high watermark."""
+        key = topic.topic_id, topic.partition_count
+        if key not in self._bounds:
+            self._bounds[key] = log_reader.bounds(self._engine, topic, range(topic.partition_count))
+        return self._bounds[key]
+
+    def lag(self, topic: TopicState, number: int, offset: int, start: int, end: int) -> tuple[int, int | None]:
+        """Return the lag at an offset of a partition with these bounds, and the timestamp of the next record."""
+        if offset >= end:
+            return 0, None
+
+        key = topic.log_ids[number], offset, end
+        if key not in self._lags:
+            # Retention may have deleted the record at the offset.
+            oldest_ms = log_reader.next_timestamp(self._engine, topic, number, max(offset, start))
+            # Only if no record can be read does it take another lookup to know whether the group lags.
+            lag = end - offset
+            if oldest_ms is None:
+                lag = log_reader.lag(self._engine, topic, number, offset, end)
+            self._lags[key] = lag, oldest_ms
+        return self._lags[key]
+
+
+def _describe_consumer_group(engine: Engine, group: _StoredGroup, lags: _LagReader) -> GroupInfo:
+    """Describe a consumer or classic group, with its progress in each of its topics."""
+    owners: dict[tuple[str, int], str] = {
+        partition: member.member_id for member in group.outline.members for partition in member.partitions
+    }
 
     activities = []
-    for topic in topics:
-        bounds = log_reader.bounds(engine, topic, range(topic.partition_count))
-        for number, (start, end) in bounds.items():
-            owner = owners.get(TopicPartition(topic.name, number))
-            partition = GroupPartition(topic.name, number, owner, committed=None, end=end, lag=None, start=start)
-            committed_at_ms = 0
+    for topic in group.topics:
+        commits = group.commits.get(topic.name, {})
+        for number, (start, end) in lags.bounds(topic).items():
+            owner = owners.get((topic.name, number))
+            commit = commits.get(number)
+            if commit is None or not is_offset_in(commit, topic):
+                partition = GroupPartition(topic.name, number, owner, committed=None, end=end, lag=None, start=start)
+                activities.append(Activity(partition, owner, waiting_since_ms=None, committed_at_ms=0))
+                continue
 
-            commit = commits.get((topic.name, number))
-            # Kafka clients commit a negative offset to mean none.
-            if commit is not None and commit.offset >= 0 and belongs_to(commit, topic):
-                partition = _with_commit(engine, topic, partition, commit)
-                committed_at_ms = commit.commit_timestamp_ms
-            activities.append(Activity(partition, owner, partition.oldest_timestamp_ms, committed_at_ms))
+            offset, _, committed_at_ms, metadata = commit
+            lag, oldest_ms = lags.lag(topic, number, offset, start, end)
+            failed_attempts, error = retry_note.decode(metadata)
+            partition = GroupPartition(
+                topic=topic.name,
+                partition=number,
+                owner=owner,
+                committed=offset,
+                end=end,
+                lag=lag,
+                start=start,
+                metadata=metadata,
+                oldest_timestamp_ms=oldest_ms,
+                failed_attempts=failed_attempts,
+                error=error,
+            )
+            activities.append(Activity(partition, owner, oldest_ms, committed_at_ms))
 
-    assigned_at_ms = engine.read(_assigned_at_ms, group_id)
-    return info._replace(partitions=mark_stalled(activities, assigned_at_ms, _finished_timestamps(engine, topics)))
+    partitions = mark_stalled(activities, group.assigned_at_ms, _finished_timestamps(engine, group.topics))
+    return group.outline._replace(partitions=partitions)
 
 
 def _assigned_at_ms(snapshot: Snapshot, group_id: str) -> int:
@@ -568,30 +640,6 @@ def _assigned_at_ms(snapshot: Snapshot, group_id: str) -> int:
     targets = records_of_kind(snapshot, ConsumerGroupTargetAssignmentMetadata, group_id)
     times_ms += [target.series_timestamp_ms or target.assignment_timestamp_ms for target in targets]
     return max(times_ms, default=0)
-
-
-def _with_commit(engine: Engine, topic: TopicState, partition: GroupPartition, commit: OffsetCommit) -> GroupPartition:
-    """Add what follows from a committed offset to the description of a partition."""
-    oldest_ms = None
-    if commit.offset < partition.end:
-        # Retention may have deleted the record at the committed offset.
-        offset = max(commit.offset, partition.start)
-        oldest_ms = log_reader.next_timestamp(engine, topic, partition.partition, offset)
-
-    # Only if no record can be read does it take another lookup to know whether the group lags.
-    lag = partition.end - commit.offset
-    if oldest_ms is None:
-        lag = log_reader.lag(engine, topic, partition.partition, commit.offset, partition.end)
-
-    failed_attempts, error = retry_note.decode(commit.metadata)
-    return partition._replace(
-        committed=commit.offset,
-        lag=lag,
-        metadata=commit.metadata,
-        oldest_timestamp_ms=oldest_ms,
-        failed_attempts=failed_attempts,
-        error=error,
-    )
 
 
 def _outline_consumer_group(group: GroupStateMachine, topics: TopicLookup) -> GroupInfo:

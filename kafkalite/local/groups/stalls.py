@@ -90,6 +90,8 @@ def mark_stalled(
     def marked(activity: Activity) -> GroupPartition:
         since_ms = stalled_since_ms(activity)
         if activity.holder is None or activity.held_since_ms > latest_start_ms:
+            if since_ms is None:
+                return activity.partition
             return activity.partition._replace(stalled_since_ms=since_ms)
         if since_ms is None or activity.held_since_ms < since_ms:
             since_ms = activity.held_since_ms
