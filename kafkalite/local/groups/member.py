@@ -131,8 +131,8 @@ class Membership:
         self._encoder = OffsetCommits(group_id)
         self._read_page_epoch = -1
         """The page epoch at the last `sync`."""
-        self._joined: SteppedGroup | None = None
-        """The outcome of `join`, until the next `sync`."""
+        self._joined: GroupStateMachine | None = None
+        """The group as `join` has left it, until the next `sync`."""
         self._applied_page_epoch = -1
         """The page epoch up to which the member has adjusted its partitions and positions."""
 
@@ -208,7 +208,7 @@ class Membership:
             # The member only changed its subscription. `sync` would find its partitions unchanged, and return early.
             self._ensure_target(joined.group)
         else:
-            self._joined = joined
+            self._joined = joined.group
 
     def _replacement_events(self, group: GroupStateMachine) -> list[Event]:
         """Return the events that let this member replace a static member whose process has exited."""
@@ -269,7 +269,7 @@ class Membership:
 
         It owns the latter until `release`. Raises `FencedMemberError`.
         """
-        last_step = self._joined
+        joined = self._joined
         self._joined = None
 
         # The page epoch is always read before the group, so that `has_changed` notices a change in between.
@@ -279,6 +279,10 @@ class Membership:
             self.needs_refresh = True
             self.on_activity()
             return frozenset(self.owned), NONE
+
+        last_step = None
+        if joined is not None and joined.target_epoch < joined.epoch:
+            last_step = self._compute_target(joined)
 
         # Reporting changed topics or installing a target changes the group again, so another round follows.
         for _ in range(MAX_SYNC_HEARTBEATS):
@@ -292,22 +296,20 @@ class Membership:
 
         member = group.members[self.member_id]
         self.epoch = member.epoch
-        is_at_target_epoch = member.epoch > 0 and member.epoch == group.target_epoch
-        self.is_reconciled = member.state is MemberState.STABLE and is_at_target_epoch
+        self.is_reconciled = _is_reconciled(group, self.member_id)
         already_lost = frozenset(self.owned) - member.owned
         return member.assigned, member.revoking | already_lost
 
     def _heartbeat(self, last_step: SteppedGroup | None) -> GroupStateMachine:
         """Report the partitions that the member has released, and return the current group.
 
-        That needs no step if the member has nothing to release, and its `last_step` is still the group's last.
+        That needs no step if the member has its whole target assignment, and its `last_step` is still the group's last.
         """
         self._read_page_epoch = self.page.epochs[self.epoch_cell]
         if last_step is not None:
             group, page_epoch, catalog = last_step
             is_current = page_epoch == self._read_page_epoch and catalog == self._engine.positions().catalog
-            member = group.members.get(self.member_id)
-            if is_current and member is not None and not member.is_away and not member.revoking:
+            if is_current and _is_reconciled(group, self.member_id):
                 return group
         return self._step(self._heartbeat_events).group
 
@@ -822,6 +824,15 @@ class Membership:
             return {member_id: list(loaded.topics.names(member.owned)) for member_id, member in members.items()}
 
         return self._engine.read(assignments)
+
+
+def _is_reconciled(group: GroupStateMachine, member_id: str) -> bool:
+    """Return whether a member is present, and has exactly its part of the group's last target assignment."""
+    member = group.members.get(member_id)
+    if member is None or member.is_away:
+        return False
+    is_at_target_epoch = member.epoch > 0 and member.epoch == group.target_epoch
+    return member.state is MemberState.STABLE and is_at_target_epoch
 
 
 def member_id_prefix(client_id: str) -> str:
