@@ -4,7 +4,8 @@ The modules that are not commands:
 
 - `measuring`: turns, percentiles and CPU time
 - `peers`: what SQLite and Redis need to be measured
-- `overview_systems`, `task_applications`: the programs that `overview` measures
+- `flush_delay`: an emulated disk with slower flushes
+- `overview_systems`, `overview_kafka`, `task_applications`: the programs that `overview` measures
 - `queues`, `django_job`: those of `jobs`
 - `pipeline_stages`: those of `pipelines`
 - `windows`: a persistent query over the flights

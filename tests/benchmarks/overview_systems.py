@@ -39,16 +39,17 @@ def batches_of(records: Sequence[Record]) -> Iterator[Sequence[Record]]:
 
 
 # Streams. `Sqlite` and `Redis` have the methods of `Kafkalite`, which documents them.
+# Only the process that creates the topics passes `partitions`. A table and a Redis stream have none.
 
 
 class Kafkalite(peers.Peer):
     name = module = "kafkalite"
 
-    def __init__(self, directory: Path, *, durable: bool) -> None:
+    def __init__(self, directory: Path, *, durable: bool, partitions: int | None = None) -> None:
         self.store = kafkalite.connect(directory / "store.klite", durability="commit" if durable else "interval")
-        self.orders = self.store.topic("orders", key=str, value=kafkalite.JSON)
-        self.invoices = self.store.topic("invoices", key=str, value=kafkalite.JSON)
-        self.indexed = self.store.topic("indexed", key=str, value=kafkalite.JSON, key_index=True)
+        self.orders = self.store.topic("orders", key=str, value=kafkalite.JSON, partitions=partitions)
+        self.invoices = self.store.topic("invoices", key=str, value=kafkalite.JSON, partitions=partitions)
+        self.indexed = self.store.topic("indexed", key=str, value=kafkalite.JSON, partitions=partitions, key_index=True)
 
     def close(self) -> None:
         self.store.close()
@@ -132,7 +133,7 @@ class Sqlite(peers.Sqlite):
     select_orders = f"select id, key, value from orders where id > ? order by id limit {BATCH_RECORDS}"
     update_position = "update positions set last_id = ? where name = ?"
 
-    def __init__(self, directory: Path, *, durable: bool) -> None:
+    def __init__(self, directory: Path, *, durable: bool, partitions: int | None = None) -> None:
         super().__init__(directory, durable=durable)
         self.execute(f"pragma cache_size=-{CACHE_KIB}")
         self.execute(GROW_WAL)
@@ -220,7 +221,7 @@ class Redis(peers.Redis):
     def running(cls, directory: Path, *, durable: bool) -> AbstractContextManager[None]:
         return super().running(directory, durable=durable, unflushed="everysec")
 
-    def __init__(self, directory: Path, *, durable: bool) -> None:
+    def __init__(self, directory: Path, *, durable: bool, partitions: int | None = None) -> None:
         import redis
 
         # With a single connection, a call does not pay for the connection pool.

@@ -27,6 +27,8 @@ class Peer:
     name: ClassVar[str]
     module: ClassVar[str]
     """What a user imports."""
+    untimed_s = 0.0
+    """How much of the last call was setup that does not count as its time."""
 
     @classmethod
     def missing(cls) -> str | None:
@@ -44,8 +46,8 @@ class Peer:
 
     @classmethod
     @contextlib.contextmanager
-    def opened(cls, directory: Path, *, durable: bool) -> Iterator[Any]:
-        log = cls(directory, durable=durable)
+    def opened(cls, directory: Path, *, durable: bool, **options: Any) -> Iterator[Any]:
+        log = cls(directory, durable=durable, **options)
         try:
             yield log
         finally:

@@ -20,7 +20,7 @@ from kafkalite.system import disk
 
 HEADING = "What is measured (lower is better)"
 END = "<!-- end of benchmarks -->"
-PIPED_COLUMNS = 140
+PIPED_COLUMNS = 180
 NOTHING = "-"
 
 

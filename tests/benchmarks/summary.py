@@ -10,14 +10,19 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from xml.sax.saxutils import escape
 
-from tests.benchmarks import overview, report
+from tests.benchmarks import report
 from tests.benchmarks.measuring import PROJECT
 
 PAGE: Final = PROJECT / "docs" / "benchmarks.md"
 CHART: Final = PROJECT / "docs" / "images" / "benchmarks.svg"
 README: Final = PROJECT / "README.md"
 MARK: Final = "<!-- summary: `python -m tests.benchmarks.summary` writes what follows -->"
+PAGE_MARK: Final = "<!-- overview: `python -m tests.benchmarks.overview --markdown` writes what follows -->"
 OWN: Final = "kafkalite"
+DELAY_MS: Final = 1
+"""The flush delay of the README's second disk."""
+README_PEERS: Final = ("SQLite", "Redis", "Kafka, flushed", "Kafka, unflushed")
+HUEY: Final = "huey on SQLite"
 CAPTION: Final = "Elapsed time: lower is better. Each panel has its own scale."
 
 
@@ -28,29 +33,62 @@ class Row(NamedTuple):
     cells: dict[str, str]
 
 
-def read_rows(page: str) -> list[Row]:
-    section = page.partition(overview.MARK)[2].partition(report.END)[0]
-    lines = [[cell.strip() for cell in line.split("|")[1:-1]] for line in re.findall(r"(?m)^\|.*", section)]
+def delay_heading(delay_ms: float) -> str:
+    """Return the title of the line that precedes the rows with a flush delay."""
+    return f"**With an emulated flush delay of {delay_ms:g} ms**"
+
+
+def overview_of(page: str) -> str:
+    return page.partition(PAGE_MARK)[2].partition(report.END)[0]
+
+
+def read_rows(page: str, *, delayed: bool = False) -> list[Row]:
+    """Return the rows of the disk as it is, or those with the flush delay."""
+    lines = [[cell.strip() for cell in line.split("|")[1:-1]] for line in re.findall(r"(?m)^\|.*", overview_of(page))]
     (_, *systems), _rule, *body = lines
 
     rows = []
+    is_after_heading = False
     for title, *cells in body:
-        measured = {system: cell for system, cell in zip(systems, cells, strict=True) if cell != report.NOTHING}
-        rows.append(Row(title, measured))
+        if title == delay_heading(DELAY_MS):
+            is_after_heading = True
+        elif is_after_heading == delayed:
+            measured = {system: cell for system, cell in zip(systems, cells, strict=True) if cell != report.NOTHING}
+            rows.append(Row(title, measured))
     return rows
 
 
-def table(rows: Sequence[Row]) -> str:
-    """Return the README's table, between its marks."""
-    lines = [f"| {report.HEADING} | {OWN} | Alternatives (kafkalite / alternative) |", "|---|---:|---|"]
-    for row in rows:
-        alternatives = "; ".join(f"{system} {cell}" for system, cell in row.cells.items() if system != OWN)
-        lines.append(f"| {row.title} | {row.cells[OWN]} | {alternatives} |")
-    return "\n".join([MARK, "", *lines, "", report.END])
+def ratio_cell(cells: dict[str, str], peer: str) -> str:
+    """Return a peer's ratio, in bold if kafkalite loses. In the rows of tasks, huey takes SQLite's place."""
+    if peer == "SQLite" and HUEY in cells:
+        return f"huey {ratio_cell(cells, HUEY)}"
+    if peer not in cells:
+        return report.NOTHING
+
+    ratio = cells[peer].partition("(")[2].removesuffix(")")
+    return f"**{ratio}**" if float(ratio.replace(",", "")) > 1 else ratio
+
+
+def table(page: str) -> str:
+    """Return the README's table, between its marks: kafkalite's times, and the peers' ratios."""
+    delayed_cells = dict(read_rows(page, delayed=True))
+    headings = [report.HEADING, OWN, *(f"÷ {peer}" for peer in README_PEERS)]
+    headings += [f"{OWN}, {DELAY_MS} ms flush", f"÷ SQLite, {DELAY_MS} ms flush"]
+
+    lines = [f"| {' | '.join(headings)} |", "|---|" + "--:|" * (len(headings) - 1)]
+    for title, cells in read_rows(page):
+        delayed = delayed_cells.get(title, {})
+        line = [title, cells[OWN], *(ratio_cell(cells, peer) for peer in README_PEERS)]
+        line += [delayed.get(OWN, report.NOTHING), ratio_cell(delayed, "SQLite")]
+        lines.append(f"| {' | '.join(line)} |")
+
+    # These notes say that the run was only a quick one, or why a column is empty.
+    warnings = re.findall(r"(?m)^(?:\*\*|Not measured: ).*", overview_of(page))
+    return "\n\n".join([MARK, "\n".join(lines), *warnings, report.END])
 
 
 PANEL_WIDTH = 410
-PANEL_HEIGHT = 112
+PANEL_MARGINS = 46
 CAPTION_HEIGHT = 28
 LABELS = 118
 BARS = 190
@@ -74,7 +112,8 @@ def draw(row: Row) -> Iterator[str]:
 def chart(rows: Sequence[Row]) -> str:
     """Return an SVG image with a panel for each row, in two columns."""
     width = 2 * PANEL_WIDTH
-    height = CAPTION_HEIGHT + PANEL_HEIGHT * ((len(rows) + 1) // 2)
+    panel_height = PANEL_MARGINS + LINE * max(len(row.cells) for row in rows)
+    height = CAPTION_HEIGHT + panel_height * ((len(rows) + 1) // 2)
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}" '
@@ -85,16 +124,16 @@ def chart(rows: Sequence[Row]) -> str:
     ]
     for number, row in enumerate(rows):
         x = number % 2 * PANEL_WIDTH
-        y = CAPTION_HEIGHT + number // 2 * PANEL_HEIGHT
+        y = CAPTION_HEIGHT + number // 2 * panel_height
         parts += [f'<g transform="translate({x} {y})">', *draw(row), "</g>"]
     return "\n".join([*parts, "</svg>", ""])
 
 
 def main(page: Path = PAGE, image: Path = CHART, readme: Path = README) -> None:
-    rows = read_rows(page.read_text("utf-8"))
-    image.write_text(chart(rows), "utf-8")
+    text = page.read_text("utf-8")
+    image.write_text(chart(read_rows(text)), "utf-8")
     before, _, rest = readme.read_text("utf-8").partition(MARK)
-    readme.write_text(before + table(rows) + rest.partition(report.END)[2], "utf-8")
+    readme.write_text(before + table(text) + rest.partition(report.END)[2], "utf-8")
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from tests.benchmarks import (
     large,
     ledger,
     overview,
+    overview_kafka,
     overview_systems,
     pipelines,
     replicas,
@@ -27,6 +28,7 @@ from tests.benchmarks import (
 from tests.benchmarks.wide import __main__ as wide
 from tests.benchmarks.wide import excerpt, inputs
 from tests.benchmarks.wide import rows as wide_rows
+from tests.kit import apache_kafka
 
 PAGE = Path(__file__).parents[2] / "docs" / "benchmarks.md"
 
@@ -150,22 +152,83 @@ def test_a_key_whose_calls_are_not_in_sequence_fails_the_benchmark(events: list[
         pipelines.check_order(events, flights)
 
 
-def test_the_readme_has_the_overviews_medians_and_ratios_of_the_systems_that_took_part(tmp_path: Path) -> None:
+def readme_table(outcome: overview.Outcome) -> list[str]:
+    return summary.table(f"{overview.MARK}\n{report.markdown(outcome)}{report.END}").splitlines()
+
+
+def test_the_readme_has_the_medians_and_the_ratios_of_each_disk_with_losses_in_bold(tmp_path: Path) -> None:
     row = overview.ROWS[0]
-    outcome = overview.Outcome(overview.QUICK, report.Conditions(tmp_path))
-    outcome.samples[row, overview_systems.Kafkalite] = [0.009, 0.001, 0.002]
-    outcome.samples[row, overview_systems.Redis] = [0.000_004]
+    disks = [overview.Disk(0, (row,)), overview.Disk(1, (row,))]
+    outcome = overview.Outcome(overview.QUICK, report.Conditions(tmp_path), disks)
+    outcome.samples[0, row, overview_systems.Kafkalite] = [0.009, 0.001, 0.002]
+    outcome.samples[0, row, overview_systems.Redis] = [0.000_004]
+    outcome.samples[0, row, overview_kafka.FlushedKafka] = [0.008]
+    outcome.samples[1, row, overview_systems.Kafkalite] = [0.003]
+    outcome.samples[1, row, overview_systems.Sqlite] = [0.006]
 
-    rows = summary.read_rows(f"{overview.MARK}\n{report.markdown(outcome)}{report.END}")
+    lines = readme_table(outcome)
 
-    assert f"| {row.name} | 2,000 µs | Redis 4.00 µs (500) |" in summary.table(rows[:1]).splitlines()
+    assert f"| {row.name} | 2,000 µs | - | **500** | 0.25 | - | 3,000 µs | 0.50 |" in lines
+    assert overview.QUICK_NOTE in lines
+    assert overview.EMULATION_NOTE in outcome.notes()
+
+
+@pytest.mark.parametrize("tool", ["java", "mvn"])
+def test_without_java_or_its_jars_kafka_is_not_measured(
+    tool: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip("confluent_kafka")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv(apache_kafka.VARIABLE, raising=False)
+    if tool == "mvn":
+        (tmp_path / "java").touch(0o755)
+    disk = overview.Disk(0, overview.ROWS[:1], (overview_systems.Kafkalite, *overview.KAFKAS))
+
+    outcome = overview.measure(overview.QUICK, tmp_path, [disk])
+
+    reason = outcome.missing[overview_kafka.FlushedKafka.name]
+    assert tool in reason
+    assert f"Not measured: Kafka, flushed ({reason})." in readme_table(outcome)
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--flush-delay", "-1"],
+        ["--flush-delay", "nan"],
+        ["--partitions", "0"],
+        ["--partitions", "64", "--markdown", str(summary.README)],
+    ],
+    ids=["negative delay", "no number", "no partition", "another table in the README"],
+)
+def test_the_overview_refuses_wrong_options(arguments: list[str]) -> None:
+    with pytest.raises(SystemExit):
+        overview.parse(arguments)
+
+
+def test_the_overviews_topics_have_the_chosen_partitions(tmp_path: Path) -> None:
+    with overview.opened(overview_systems.Kafkalite, tmp_path, overview.QUICK._replace(partitions=4)) as log:
+        log.send_all(overview.orders(100))
+
+        assert {record.partition for record in log.orders.read()} == {0, 1, 2, 3}
+
+
+def test_with_several_partitions_only_the_records_of_a_key_must_be_in_order() -> None:
+    sizes = overview.QUICK._replace(partitions=4)
+    sent = [("a", 1), ("b", 2), ("a", 3)]
+
+    overview.check_records("orders", [("b", 2), ("a", 1), ("a", 3)], sent, sizes)
+    with pytest.raises(RuntimeError, match="wrong orders"):
+        overview.check_records("orders", [("a", 3), ("b", 2), ("a", 1)], sent, sizes)
 
 
 def test_the_page_has_every_row_of_the_overview() -> None:
     rows = summary.read_rows(PAGE.read_text("utf-8"))
+    delayed_rows = summary.read_rows(PAGE.read_text("utf-8"), delayed=True)
 
     assert [row.title for row in rows] == [row.name for row in overview.ROWS]
     assert [list(row.cells) for row in rows] == [[system.name for system in row.systems] for row in overview.ROWS]
+    assert [row.title for row in delayed_rows] == [row.name for row in overview.SLOW_DISK.rows]
 
 
 @pytest.mark.parametrize("measure", [overview.send, overview.consume, overview.pipeline_stage])

@@ -69,7 +69,7 @@ def test_every_row_of_wide_agrees_with_its_peer(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [page]
 
 
-@pytest.mark.needs("redis-server")
+@pytest.mark.needs("redis-server", "java", "mvn", "gcc")
 def test_the_overview_is_measured_and_leaves_no_process_behind(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(f"{overview.MARK}\n{report.END}\n", "utf-8")
@@ -79,6 +79,7 @@ def test_the_overview_is_measured_and_leaves_no_process_behind(tmp_path: Path) -
     text = page.read_text("utf-8")
     measured_systems = [list(row.cells) for row in summary.read_rows(text)]
     assert measured_systems == [[system.name for system in row.systems] for row in overview.ROWS]
+    assert len(summary.read_rows(text, delayed=True)) == len(overview.SLOW_DISK.rows)
     assert overview.QUICK_NOTE in text
     assert list(tmp_path.iterdir()) == [page]
     for process in Path("/proc").glob("[0-9]*"):
