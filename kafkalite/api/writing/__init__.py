@@ -6,6 +6,7 @@ Modules:
     pending_batch   a batch, from its first record to its outcome
     buffer          opens and seals a producer's batches
     commit_queue    commits a producer's sealed batches in order
+    pacing          when a busy sender commits overdue batches itself
     delivery        the future that `send` returns
     pending_group   the batches of one `send_many`
     failures        the failed records, until the program knows of them

@@ -12,7 +12,6 @@ lingering batches. An event loop must not wait, so asyncio's `LoopCommits` does 
 hot for that guard, and `send_many` may run indefinitely. So the methods that they call here are guarded instead.
 """
 
-import math
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +21,7 @@ from typing import Any, Final, Protocol
 from kafkalite.api.handle import Handle
 from kafkalite.api.writing.builder import BatchBuilder
 from kafkalite.api.writing.commit_queue import CommitQueue
+from kafkalite.api.writing.pacing import MAX_PAUSE_SECONDS, Pacer
 from kafkalite.api.writing.pending_batch import NOT_QUEUED, PendingBatch
 from kafkalite.api.writing.producer_order import route_of
 from kafkalite.api.writing.send_owners import current_owner
@@ -45,12 +45,7 @@ MAX_TOPICS: Final = 10_000
 LAZY_COMMIT_BYTES: Final = 1024 * 1024
 """How many bytes of full batches share a flush while `send_many` reads a lazy iterable."""
 CHECKED_BYTES: Final = 2048
-"""How much a sender adds between two checks for an overdue commit."""
-MIN_PATIENCE_SECONDS: Final = 0.015
-"""How long a background commit may take before a busy sender waits for it."""
-MAX_PAUSE_SECONDS: Final = 0.05
-SENDING_PER_PAUSE: Final = 5
-"""A sender waits for such a commit this long at most, and then sends for this many times as long as it has waited."""
+"""How much a sender adds between two checks for overdue batches."""
 UNEXPECTED_RETRY_SECONDS: Final = 1.0
 """How long the background thread pauses after a commit has raised an unexpected error."""
 
@@ -99,9 +94,7 @@ class SendBuffer:
         """An upper bound on the size of the open batches: each send adds to it, but sealing subtracts nothing."""
         self.safe_bytes = CHECKED_BYTES if loop is None and not self.backend.is_remote else sys.maxsize
         """When `bytes` exceeds this, `send` calls `check_room`."""
-        self._overdue_at = math.inf
-        """While the background thread commits, the monotonic time from which senders make way for it."""
-        self._patience = MIN_PATIENCE_SECONDS
+        self._pacer = Pacer()
 
         self._builders: Recent[TopicState, BatchBuilder] = Recent(MAX_TOPICS)
         """The only builder of each topic. It stays here at least while an open batch or a target refers to it."""
@@ -341,7 +334,6 @@ class SendBuffer:
             return
 
         try:
-            self._overdue_at = clock.monotonic() + self._patience
             self.seal_all()
             # Only the queue of a remote store has a thread of its own to start.
             if not self.queue.start():
@@ -349,22 +341,28 @@ class SendBuffer:
         except Exception:
             self.commit_after_linger(UNEXPECTED_RETRY_SECONDS)
             raise
-        finally:
-            self._overdue_at = math.inf
 
     def check_room(self, added_bytes: int) -> None:
-        """Let an overdue commit finish. A producer checks its memory only when a batch opens or fills."""
+        """Commit overdue batches, if the sender is busy. A producer checks its memory when a batch opens or fills."""
         self.safe_bytes = self.bytes + added_bytes + CHECKED_BYTES
-        if self._overdue_at < math.inf and clock.monotonic() >= self._overdue_at:
-            self._pause_for_commit()
+        if self._pacer.is_due():
+            self._commit_overdue()
 
     @lifecycle.call
-    def _pause_for_commit(self) -> None:
-        """Give the background thread the GIL. Beside a busy sender, it waits 5 ms for that once for each partition."""
-        began = clock.monotonic()
-        self._overdue_at = began + SENDING_PER_PAUSE * MAX_PAUSE_SECONDS  # in case the commit outlasts the pause
-        self.queue.wait_while_committing(MAX_PAUSE_SECONDS)
-        self._patience = max(MIN_PATIENCE_SECONDS, SENDING_PER_PAUSE * (clock.monotonic() - began))
+    def _commit_overdue(self) -> None:
+        with self.lock:
+            queued = self.queue.waiting()
+            batches = queued or list(self._open_batches)
+        if not batches:
+            return
+
+        lingers_until = batches[0].expires - self.delivery_timeout + self._settings["linger_ms"] / 1000
+        if self._pacer.needs_sender(lingers_until, len(batches)):
+            if not queued:
+                self.seal_all()
+            deadline = Deadline(MAX_PAUSE_SECONDS)
+            with self._pacer.pausing(), suppress(InterruptedCallError):
+                calls.within(deadline, self.commit, deadline)
 
     # Memory
 

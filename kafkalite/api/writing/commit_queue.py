@@ -14,7 +14,6 @@ A batch is completed first and removed afterward, so other threads can see a que
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, Final
 
 from kafkalite.api.writing.callbacks import Callbacks
@@ -33,7 +32,6 @@ from kafkalite.errors import (
 )
 from kafkalite.runtime import mutex
 from kafkalite.runtime.log import Outage, plural
-from kafkalite.runtime.noop import do_nothing
 from kafkalite.system import clock, lifecycle
 from kafkalite.system.background import BackgroundThread
 from kafkalite.system.clock import Deadline
@@ -112,11 +110,6 @@ class CommitQueue:
             return self._committing.holding(deadline.timeout(), self._commit_queued)
         except StoreBusyError:
             return KafkaTimeoutError("another thread is still committing this producer's batches: allow more time")
-
-    def wait_while_committing(self, timeout: float) -> None:
-        """Wait for at most this many seconds until no other thread is committing to a local store."""
-        with suppress(StoreBusyError, InterruptedCallError):
-            self._committing.holding(timeout, do_nothing)
 
     def start(self) -> bool:
         """Start a commit in the queue's own thread, without waiting. Return False if it has no thread."""

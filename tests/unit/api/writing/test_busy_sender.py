@@ -1,38 +1,32 @@
-"""A sender that never pauses makes way for a commit of the background thread, which needs the GIL."""
+"""A sender that never pauses commits overdue batches itself, because the background thread would starve."""
 
-import threading
+import time
 
 import pytest
 
-from kafkalite.api.writing.commit_queue import CommitQueue
-from kafkalite.local.writer import LocalWriter
-
-pytestmark = [pytest.mark.store("file"), pytest.mark.real_time]
+from kafkalite.api.writing.pacing import MAX_PAUSE_SECONDS
 
 
-def test_a_busy_sender_waits_for_an_overdue_commit(store, monkeypatch):
-    orders = store.topic("orders", key=str, value=int, partitions=8)
-    has_paused = threading.Event()
-    commit_all = LocalWriter.commit_all
-    wait_while_committing = CommitQueue.wait_while_committing
+def send_for_a_second(store, manual_clock, monkeypatch, cpu_fraction, **settings):
+    """Send while no background task runs, and return the deliveries."""
+    orders = store.topic("orders", key=str, partitions=8)
+    deliveries = []
+    monkeypatch.setattr(time, "process_time", lambda: cpu_fraction * len(deliveries) / 1000)
+    producer = store.producer(**settings)
+    for number in range(1000):
+        deliveries.append(producer.send(orders, bytes(200), key=str(number)))
+        manual_clock.jump(0.001)
+    return deliveries
 
-    def commit_once_the_sender_pauses(*arguments):
-        assert has_paused.wait(30)
-        commit_all(*arguments)
 
-    def pause(*arguments):
-        has_paused.set()
-        wait_while_committing(*arguments)
+def test_a_busy_sender_commits_overdue_batches(store, manual_clock, monkeypatch):
+    deliveries = send_for_a_second(store, manual_clock, monkeypatch, 1)
 
-    monkeypatch.setattr(LocalWriter, "commit_all", commit_once_the_sender_pauses)
-    monkeypatch.setattr(CommitQueue, "wait_while_committing", pause)
+    assert all(delivery.done() for delivery in deliveries[: -int(1000 * MAX_PAUSE_SECONDS)])
 
-    with store.producer(batch_size=1 << 29, buffer_memory=1 << 30) as producer:
-        first = producer.send(orders, 0, key="0")
-        count = 1
-        while not first.done():
-            producer.send(orders, count, key=str(count % 50))
-            count += 1
 
-    assert first.exception() is None
-    assert sorted(record.value for record in orders.read()) == list(range(count))
+@pytest.mark.parametrize(("cpu_fraction", "linger_ms"), [(0.1, 5), (1, 2000)])
+def test_other_senders_leave_that_to_the_background_thread(store, manual_clock, monkeypatch, cpu_fraction, linger_ms):
+    deliveries = send_for_a_second(store, manual_clock, monkeypatch, cpu_fraction, linger_ms=linger_ms)
+
+    assert not any(delivery.done() for delivery in deliveries)
