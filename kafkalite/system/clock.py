@@ -22,6 +22,7 @@ from kafkalite.system.platform import native
 
 monotonic = native.monotonic
 thread_cpu_seconds = time.thread_time
+process_cpu_seconds = time.process_time
 wall_ns = time.time_ns
 boot_ns: Callable[[], int] = native.boot_ns
 """The nanoseconds since boot, including suspended time."""

@@ -5,7 +5,6 @@ it then waits 5 ms to get it back. So a busy sender takes the commit over, or wa
 so rarely enough to keep its batches large. A sender that leaves the GIL free anyway never waits.
 """
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -28,7 +27,7 @@ class Pacer:
 
     def __init__(self) -> None:
         self._checked_at = clock.monotonic()
-        self._cpu_seconds = time.process_time()
+        self._cpu_seconds = clock.process_cpu_seconds()
         self._next_check = self._checked_at + MIN_INTERVAL_SECONDS
 
     def is_due(self) -> bool:
@@ -38,7 +37,7 @@ class Pacer:
     def needs_sender(self, lingers_until: float, batch_count: int) -> bool:
         """Return whether the sender should commit some batches, of which the first lingers until a monotonic time."""
         now = clock.monotonic()
-        cpu_seconds = time.process_time()
+        cpu_seconds = clock.process_cpu_seconds()
         is_busy = cpu_seconds - self._cpu_seconds >= BUSY_FRACTION * (now - self._checked_at)
         self._checked_at = now
         self._cpu_seconds = cpu_seconds
@@ -54,7 +53,7 @@ class Pacer:
         interval = self._next_check - self._checked_at
         yield
         now = clock.monotonic()
-        cpu_seconds = time.process_time()
+        cpu_seconds = clock.process_cpu_seconds()
         waited_seconds = (now - self._checked_at) - (cpu_seconds - self._cpu_seconds)
         self._checked_at = now
         self._cpu_seconds = cpu_seconds

@@ -1,17 +1,16 @@
 """A sender that never pauses commits overdue batches itself, because the background thread would starve."""
 
-import time
-
 import pytest
 
 from kafkalite.api.writing.pacing import MAX_PAUSE_SECONDS
+from kafkalite.system import clock
 
 
 def send_for_a_second(store, manual_clock, monkeypatch, cpu_fraction, **settings):
     """Send while no background task runs, and return the deliveries."""
     orders = store.topic("orders", key=str, partitions=8)
     deliveries = []
-    monkeypatch.setattr(time, "process_time", lambda: cpu_fraction * len(deliveries) / 1000)
+    monkeypatch.setattr(clock, "process_cpu_seconds", lambda: cpu_fraction * len(deliveries) / 1000)
     producer = store.producer(**settings)
     for number in range(1000):
         deliveries.append(producer.send(orders, bytes(200), key=str(number)))
