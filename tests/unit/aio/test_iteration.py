@@ -341,7 +341,8 @@ def test_a_scan_for_a_key_yields_and_can_be_canceled(method: str, policy: str) -
             topic = await store.topic("t", cleanup_policy=policy)
             await topic.append(b"first", key=b"rare")
             for _ in range(batch_count):
-                await topic.append_many([b""] * 600, keys=[b"common"] * 600)
+                # A run of batches without the key's bytes would be skipped in one step.
+                await topic.append_many([b""] * 600, keys=[b"not rare"] * 600)
             await topic.append(b"last", key=b"rare")
             if method == "follow":
                 matches = topic.read(key=b"rare", until=None)

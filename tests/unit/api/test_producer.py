@@ -477,7 +477,7 @@ def test_records_appended_before_the_disk_was_full_are_not_reported_as_failed(
 
     producer = store.producer(linger_ms=AN_HOUR, batch_size=10_000, delivery_timeout_ms=200)
     with monkeypatch.context() as patch:
-        patch.setattr(engine_of(store).allocator, "prepare", is_full)  # the first segment has no room for all
+        patch.setattr(engine_of(store).allocator, "_try_prepare", is_full)  # the first segment has no room for all
         producer.send_many(topic, sent)
         with pytest.raises(DeliveryError) as caught:
             producer.close()

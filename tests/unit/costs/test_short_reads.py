@@ -75,5 +75,5 @@ def test_a_list_of_groups_decodes_each_offset_once_and_reads_each_partition_once
     cost = cost_of(store.admin.groups)
 
     assert [group.group_id for group in store.admin.groups()] == ["a", "ab", "b"]
-    assert cost.called["LogReader.__init__"] == 3 * PARTITIONS
+    assert cost.called["LogReader.__init__"] == PARTITIONS  # The groups have the same offsets.
     assert cost.called["_fill"] < 2 * 3 * (PARTITIONS + 4)

@@ -18,7 +18,9 @@ Outcome = tuple[bool, int, int] | None
 def checked(payload: bytes, count: int, entries: int) -> Outcome:
     budget = Budget(entries)
     try:
-        has_keys, max_timestamp = kafka_v2.check(envelope.seal(payload, count, BASE_TIMESTAMP, 0, 0, 0), budget=budget)
+        has_keys, max_timestamp, _ = kafka_v2.check(
+            envelope.seal(payload, count, BASE_TIMESTAMP, 0, 0, 0), budget=budget
+        )
     except InvalidRecordError, RecordTooLargeError:
         return None
     return has_keys, max_timestamp, budget.entries
