@@ -79,8 +79,8 @@ class Transaction(metaclass=AnswersHabits):
     Inside the block, other ways to write to the same store raise `TransactionStateError`. Inside
     `Store.autocommit`, nothing is refused or checked.
 
-    `send`, `send_many`, `cancel`, `send_offsets` and `apply` take effect in the order of their calls, even without
-    `await`. If one fails and the program does not receive the error, the commit aborts the transaction and raises it.
+    The sends, `cancel` and `apply` take effect in the order of their calls, even without `await`. If one fails and the
+    program does not receive the error, the commit aborts the transaction and raises it.
 
     A topic handle may come from any connection to the same file, or to the same cluster. That includes a blocking
     `kafkalite.Topic`, which a module can open at its top level.
@@ -329,6 +329,25 @@ class Transaction(metaclass=AnswersHabits):
         """
         serialize = partial(serialize_records, check=self._sync._batches.check_room)
         return self._add(self._sync.send_many, topic, serialize, values=values, **options)
+
+    @markcoroutinefunction
+    def send_table(
+        self,
+        topic: Topic[Any, Any] | BlockingTopic[Any, Any] | str,
+        table: Any,
+        *,
+        key: str | None = None,
+        timestamp: str | None = None,
+    ) -> Coroutine[Any, Any, int]:
+        """Add one record for each row of a table, converted as in `Topic.append_table`. If this raises, none is added.
+
+        The rest is as in `kafkalite.Transaction.send_table`.
+
+        A thread converts the table, so do not change it before you have awaited the call.
+        """
+        return self._queue_write(
+            lambda: self._sync.send_table(_blocking_handle(topic), table, key=key, timestamp=timestamp)
+        )
 
     @markcoroutinefunction
     def cancel(

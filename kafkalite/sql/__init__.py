@@ -22,13 +22,17 @@ Modules:
     stream       follows its source
     inputs       its topics, as views in the database
     aggregation  GROUP BY
-    window       windows and event time
+    window       windows
+    event_time   the rule that closes them, which `kafkalite.streams` shares
+    fillers      whether the queries that fill a topic have caught up
+    late         the topic of late records
     state        what it remembers between chunks
     output       turns its changes into rows or records
     changes      runs it for a caller
 
     commands     CREATE, INSERT INTO, DROP and SHOW QUERIES
     catalog      what the store keeps about persistent queries
+    claim        the exclusive right to run one
     persistent   executes one of them, with exactly-once results
     runner       executes all of them, as a service
 

@@ -9,28 +9,23 @@ The ID is new with each creation, so a query never finds what a dropped query of
 """
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import Annotated, Any, Final, Literal, Self
-from weakref import WeakValueDictionary, finalize
+from contextlib import suppress
+from typing import Annotated, Any, Final, Literal
 from zlib import crc32
 
 import msgspec
 
-from kafkalite import KafkaTimeoutError, Producer, Store, Transaction
+from kafkalite import KafkaTimeoutError, Store
 from kafkalite.errors import (
-    ClosedError,
-    ProducerFencedError,
     QueryError,
     TopicSettingsError,
-    TransactionStateError,
     UnknownTopicError,
 )
 from kafkalite.formats.decoded import entry
 from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC, Declaration
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.runtime.log import RepeatedLog
-from kafkalite.runtime.noop import do_nothing
+from kafkalite.sql.claim import Claim
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
 from kafkalite.sql.window import NO_TIME
@@ -251,60 +246,9 @@ def _malformed_state(definition: Definition) -> QueryError:
     )
 
 
-class QueryClaim:
-    """The exclusive right to run or change a query. Taking it fences the previous holder, in any process."""
-
-    def __init__(self, store: Store, name: str) -> None:
-        self._name = name
-        self._is_fenced = False
-        self._producer: Producer | None = None
-
-        name = name.lower()
-        holder_key = (id(store), name)
-        previous = _holders.get(holder_key)
-        _holders[holder_key] = self
-        if previous is not None:
-            previous.fence()
-
-        short_name = name
-        if len(name) > MAX_NAME_CHARACTERS:
-            short_name = f"{name[:MAX_NAME_CHARACTERS]}-{crc32(name.encode()):x}"
-        self._producer = store.producer(transactional_id=f"sql-{short_name}")
-        # An abandoned statement closes its claim when it is collected. The producer must not be collected first.
-        finalize(self, do_nothing, self._producer)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    @contextmanager
-    def transaction(self) -> Iterator[Transaction]:
-        """Open a transaction. Raises `ProducerFencedError` if the claim was taken over."""
-        assert self._producer is not None
-        try:
-            with self._producer.transaction() as transaction:
-                self._check_not_fenced()
-                yield transaction
-        except ClosedError, TransactionStateError:
-            self._check_not_fenced()
-            raise
-
-    def fence(self) -> None:
-        """Prevent further commits. A commit in progress is either aborted or complete when this returns."""
-        self._is_fenced = True
-        self.close()
-
-    def _check_not_fenced(self) -> None:
-        if self._is_fenced:
-            raise ProducerFencedError(f"the query {self._name!r} was started again, replaced or dropped")
-
-    def close(self) -> None:
-        """Give up the claim."""
-        if self._producer is not None:  # There is none while the claim is being taken, or after that has timed out.
-            self._producer.close()
-
-
-_holders: Final[WeakValueDictionary[tuple[int, str], QueryClaim]] = WeakValueDictionary()
-"""The latest claim of each query on each `Store`, because its producers do not fence each other."""
+def claim_query(store: Store, name: str) -> Claim:
+    """Take the exclusive right to run or change a query."""
+    short_name = name.lower()
+    if len(name) > MAX_NAME_CHARACTERS:
+        short_name = f"{short_name[:MAX_NAME_CHARACTERS]}-{crc32(short_name.encode()):x}"
+    return Claim(store, f"sql-{short_name}", f"the query {name!r} was started again, replaced or dropped")

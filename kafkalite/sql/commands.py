@@ -1,7 +1,7 @@
 """CREATE, INSERT INTO, DROP and SHOW QUERIES: the statements that read or change the `catalog`.
 
 A persistent query is stored as a `Definition`. Its `sources[0]` is the
-topic that it follows, and the other sources are joined tables. A `QueryClaim` takes a query over, and fences whoever
+topic that it follows, and the other sources are joined tables. A `Claim` takes a query over, and fences whoever
 held it before.
 """
 
@@ -27,7 +27,8 @@ from kafkalite.formats.records.dead_letter import check_target
 from kafkalite.formats.tables.declared import KEY_PREFIX
 from kafkalite.formats.tables.readers import offset_ranges
 from kafkalite.sql import catalog, unnamed_inserts
-from kafkalite.sql.catalog import Catalog, Definition, QueryClaim
+from kafkalite.sql.catalog import Catalog, Definition, claim_query
+from kafkalite.sql.claim import Claim
 from kafkalite.sql.columns import declared_types
 from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.ksql import SPELLINGS
@@ -194,7 +195,7 @@ class Creation:
         if name.lower() in before.queries:
             self._checked(before)  # an invalid statement must not disturb the running query
 
-        with QueryClaim(store, name) as claim:
+        with claim_query(store, name) as claim:
             current = Catalog(store)
             if (message := self._unchanged(current)) is not None:
                 return message
@@ -443,7 +444,7 @@ def _despite_runners[T](change: Callable[[], T]) -> T:
     return change()
 
 
-def _write(store: Store, claim: QueryClaim, records: Mapping[bytes, bytes | None]) -> None:
+def _write(store: Store, claim: Claim, records: Mapping[bytes, bytes | None]) -> None:
     topic = catalog.catalog_topic(store)
     with claim.transaction() as transaction:
         transaction.send_many(topic, list(records.values()), keys=list(records))
@@ -547,7 +548,7 @@ def _check_no_readers(topic: str, queries: Sequence[Definition]) -> None:
 
 def _drop_query(store: Store, name: str) -> bool:
     """Remove a query with its offsets and its state. Return whether it existed."""
-    with QueryClaim(store, name) as claim:
+    with claim_query(store, name) as claim:
         definition = Catalog(store).queries.get(name.lower())
         if definition is None:
             return False

@@ -35,7 +35,7 @@ from kafkalite.formats.tables.chunk import Chunk
 from kafkalite.formats.tables.kinds import UNKNOWN
 from kafkalite.sql import catalog
 from kafkalite.sql.aggregation import NULL_TYPE
-from kafkalite.sql.catalog import CHECKPOINT, Catalog, Definition, QueryCheckpoint, QueryClaim, TargetVersion
+from kafkalite.sql.catalog import CHECKPOINT, Catalog, Definition, QueryCheckpoint, TargetVersion, claim_query
 from kafkalite.sql.changes import refuse_table
 from kafkalite.sql.columns import type_name
 from kafkalite.sql.database import Interruptible, connect
@@ -140,7 +140,7 @@ class QueryExecution:
         self._definition = definition
         self._handles = handles
         self.counts: Counter[str] = Counter()
-        self._claim = QueryClaim(store, definition.name)
+        self._claim = claim_query(store, definition.name)
         """Makes this run's transactions. It fences earlier runs, and a later claim fences it."""
         self._checkpoint: QueryCheckpoint | None = None
         """The checkpoint that was last loaded or committed."""

@@ -19,6 +19,7 @@ MODULES = (
     "kafkalite.backup",
     "kafkalite.registry",
     "kafkalite.mirror",
+    "kafkalite.streams",
     "kafkalite.metrics",
     "kafkalite.sql",
     "kafkalite.tasks",

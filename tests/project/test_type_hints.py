@@ -45,6 +45,7 @@ def public_callables(module_name: str) -> Iterator[Any]:
         "kafkalite.interceptors",
         "kafkalite.metrics",
         "kafkalite.mirror",
+        "kafkalite.streams",
         "kafkalite.registry",
         "kafkalite.reports",
         "kafkalite.sql",

@@ -1,4 +1,4 @@
-"""`Topic.append_table`: turns the rows of a table into the arguments of `append_many`. Needs pyarrow (extra `sql`).
+"""`append_table` and `send_table`: turns the rows of a table into keys and values. Needs pyarrow (extra `sql`).
 
 JSON has fewer types than Arrow, so the columns' SQL types are stored in the topic's *declaration*
 (`formats.tables.declared`). SQL then returns a timestamp as a timestamp.
@@ -7,7 +7,7 @@ JSON has fewer types than Arrow, so the columns' SQL types are stored in the top
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -16,13 +16,15 @@ import pyarrow as pa
 from pyarrow import compute
 
 from kafkalite.api.writing.dropped_fields import dropped_fields
+from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError, StorePermissionError
-from kafkalite.formats.serde import BatchSerde, recorded, resolve_key
+from kafkalite.formats.serde import BatchSerde, SerializedColumn, recorded, resolve_key, serialize_column
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import JSON, TypedSerde
 from kafkalite.formats.tables import declared
+from kafkalite.formats.tables.chunk import size_of
 from kafkalite.formats.tables.kinds import MAX_DIGITS, UNKNOWN, as_text
 from kafkalite.formats.tables.layout import LATEST_MS
 from kafkalite.runtime.log import warn_caller
@@ -182,25 +184,47 @@ class TableRows:
             )
         return values
 
-    def store_types(self, store: Any, topic: Any) -> None:
-        """Add the types that the topic's declaration lacks, unless it is fixed. Only warn if that is not permitted."""
-        old_declaration = declared.read_declaration(store, topic.name, topic.topic_id)
-        types = {} if old_declaration is None else dict(old_declaration.types)
-        for name, arrow_type in self._types.items():
-            if types.get(name, UNKNOWN_TYPE) == UNKNOWN_TYPE:
-                types[name] = _sql_type(arrow_type)
+    def serialized(self, encoder: TopicEncoder[Any, Any], check: Callable[[int], None]) -> Rows:
+        """Return all rows, with serialized keys and values. `check` gets their size so far, and raises to stop."""
+        values = SerializedColumn()
+        keys = SerializedColumn()
+        timestamps_ms: list[int] = []
+        size = 0
+        for rows in self:
+            raw_keys = serialize_column(encoder.key_serde, rows.keys or (), "keys", len(values))
+            raw_values = serialize_column(encoder.value_serde, rows.values, "values", len(values))
+            keys += raw_keys
+            values += raw_values
+            timestamps_ms += rows.timestamps_ms or ()
 
-        # `imported` records that `append_table` has written to the topic.
-        declaration = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
-        if old_declaration is not None and (old_declaration.fixed or old_declaration == declaration):
-            return
+            size += size_of(raw_values) + size_of(raw_keys)
+            check(size)
+        return Rows(values, keys or None, timestamps_ms or None)
 
-        try:
-            catalog = store.topic(declared.TOPIC, partitions=1, cleanup_policy="compact")
-            catalog.append(msgspec.json.encode(declaration), key=declared.KEY_PREFIX + topic.name.encode())
-        except StorePermissionError as error:
-            message = f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
-            warn_caller(f"{message} ({error})")
+    def sql_types(self) -> tuple[tuple[str, str], ...]:
+        """Return the name of each column, and the SQL type to store for it."""
+        return tuple((name, _sql_type(arrow_type)) for name, arrow_type in self._types.items())
+
+
+def store_types(store: Any, topic: Any, sql_types: Iterable[tuple[str, str]]) -> None:
+    """Add the types that the topic's declaration lacks, unless it is fixed. Only warn if that is not permitted."""
+    old_declaration = declared.read_declaration(store, topic.name, topic.topic_id)
+    types = {} if old_declaration is None else dict(old_declaration.types)
+    for name, sql_type in sql_types:
+        if types.get(name, UNKNOWN_TYPE) == UNKNOWN_TYPE:
+            types[name] = sql_type
+
+    # `imported` records that `append_table` has written to the topic.
+    declaration = declared.Declaration(topic.topic_id, types, fixed=False, imported=True)
+    if old_declaration is not None and (old_declaration.fixed or old_declaration == declaration):
+        return
+
+    try:
+        catalog = store.topic(declared.TOPIC, partitions=1, cleanup_policy="compact")
+        catalog.append(msgspec.json.encode(declaration), key=declared.KEY_PREFIX + topic.name.encode())
+    except StorePermissionError as error:
+        message = f"SQL will read the times and decimals of {topic.name!r} as text: their types cannot be stored"
+        warn_caller(f"{message} ({error})")
 
 
 def _without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:

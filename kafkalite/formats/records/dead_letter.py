@@ -10,6 +10,10 @@ HEADER_PREFIX: Final = "_dlq.errors."
 """The prefix of a dead letter's headers, after KIP-1191: topic, partition, offset, group, delivery.count, message."""
 AUTOMATIC_SUFFIX: Final = ".dead-letters"
 """A job queue that names no dead letter topic gets an automatic one, whose name is the group id and this."""
+LATE_SUFFIX: Final = ".late"
+"""A persistent query or a processor copies its late records to the topic with its name and this."""
+LATE_HEADER: Final = (HEADER_PREFIX + "late", b"true")
+"""Sets such a copy apart from a dead letter."""
 MAX_MESSAGE_LENGTH: Final = 4096
 MAX_TRACEBACK_BYTES: Final = 8192
 """A longer traceback loses its middle."""

@@ -32,6 +32,10 @@ class Chunk(NamedTuple):
         """Return the records at these indexes."""
         return Chunk([self.partitions[index] for index in indexes], pick(self.columns, indexes))
 
+    def slice(self, start: int, end: int) -> "Chunk":
+        """Return the records from one index up to another."""
+        return Chunk(self.partitions[start:end], Columns._make([column[start:end] for column in self.columns]))
+
     def without_tombstones(self) -> "Chunk":
         """Return the records that have a value."""
         values = self.columns.values

@@ -338,6 +338,7 @@ TRANSACTION = of_this_process(
         Row("Transaction.require_free_space", OTHER, lambda s: s.tx.require_free_space(0.01)),
         Row("Transaction.send", OTHER, lambda s: s.tx.send(s.topic, VALUE, key=KEY)),
         Row("Transaction.send_many", OTHER, lambda s: s.tx.send_many(s.topic, [VALUE], key=KEY)),
+        Row("Transaction.send_table", OTHER, lambda s: s.tx.send_table(s.topic, pa.table({"side": ["none"]}))),
         Row("Transaction.send_offsets", OTHER, send_offsets),
     ],
     but=("apply", "close"),
