@@ -128,6 +128,12 @@ API_PAGES = {
         "QueryResult Row",
         ("kafkalite.sql",),
     ),
+    "api/streams.md": ApiPage(
+        "Stream processing",
+        "These require the [`sql` extra](../../installation.md#extras). For examples, see "
+        "[stream processing](../../how-to/streams.md).",
+        modules=("kafkalite.streams",),
+    ),
     "api/server.md": ApiPage(
         "The server, the schema registry and the mirror",
         "This is the Python API behind [`kafkalite serve`](../../how-to/server.md) and "
@@ -144,7 +150,7 @@ API_PAGES = {
 }
 """Every public name is on one of these pages, or is an error."""
 
-CONSTRUCTED_BY_KAFKALITE = ("Task", "TaskContext", "TaskError", "TaskResult", "TaskState")
+CONSTRUCTED_BY_KAFKALITE = ("Period", "Task", "TaskContext", "TaskError", "TaskResult", "TaskState")
 """The classes of `ApiPage.modules` whose constructor is not public."""
 
 PLAIN_VALUES = {

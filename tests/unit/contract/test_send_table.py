@@ -7,8 +7,8 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
-from kafkalite.errors import ConfigError, RecordTooLargeError, TransactionStateError
-from tests.unit.contract.kit import everywhere, only
+from kafkalite.errors import ConfigError, RecordTooLargeError
+from tests.unit.contract.kit import only
 
 TIMES = [datetime(2013, 1, 1, 10, tzinfo=UTC), datetime(2013, 1, 1, 11, tzinfo=UTC)]
 FLIGHTS = pa.table(
@@ -26,7 +26,6 @@ def contents(topic):
     return [(record.key, record.value, record.timestamp_ms) for record in topic.read()]
 
 
-@everywhere
 def test_a_table_becomes_the_records_and_the_columns_that_append_table_stores(store):
     appended = store.topic("appended", partitions=1)
     sent = store.topic("sent", partitions=1)
@@ -76,11 +75,3 @@ def test_an_endless_stream_is_refused_at_the_limit_of_a_commit(store):
 
     with store.transaction() as tx, pytest.raises(RecordTooLargeError, match="max_commit_bytes"):
         tx.send_table(store.topic("texts"), stream)
-
-
-@only("file")
-def test_append_table_in_a_transaction_names_send_table(store):
-    flights = store.topic("flights")
-
-    with store.transaction(), pytest.raises(TransactionStateError, match=r"tx\.send_table"):
-        flights.append_table(FLIGHTS)

@@ -26,7 +26,7 @@ def test_in_a_transaction_the_advice_leads_to_a_call_that_works(store: kafkalite
     topic = store.topic("orders", value=dict)
 
     with store.transaction() as tx:
-        with pytest.raises(TransactionStateError, match=r"tx\.send_many.*to_pylist"):
+        with pytest.raises(TransactionStateError, match=r"tx\.send_table"):
             topic.append_table(table)
         with pytest.raises(ConfigError, match="to_pylist"):
             tx.send_many(topic, table)

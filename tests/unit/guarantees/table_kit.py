@@ -178,6 +178,10 @@ def data_frame_sides(scene: Scene, method: str) -> list[str]:
     return list(getattr(scene.query(), method)()["side"])
 
 
+def send_table(scene: Scene) -> None:
+    scene.tx.send_table(scene.topic, pytest.importorskip("pyarrow").table({"side": ["none"]}))
+
+
 def append_table(scene: Scene) -> None:
     table = pytest.importorskip("pyarrow").table({"key": [KEY], "side": ["none"]})
     scene.topic.append_table(table, key="key")
@@ -338,7 +342,7 @@ TRANSACTION = of_this_process(
         Row("Transaction.require_free_space", OTHER, lambda s: s.tx.require_free_space(0.01)),
         Row("Transaction.send", OTHER, lambda s: s.tx.send(s.topic, VALUE, key=KEY)),
         Row("Transaction.send_many", OTHER, lambda s: s.tx.send_many(s.topic, [VALUE], key=KEY)),
-        Row("Transaction.send_table", OTHER, lambda s: s.tx.send_table(s.topic, pa.table({"side": ["none"]}))),
+        Row("Transaction.send_table", OTHER, send_table),
         Row("Transaction.send_offsets", OTHER, send_offsets),
     ],
     but=("apply", "close"),
