@@ -8,7 +8,7 @@ metadata column: `_1`, `_key_1`. This module needs pyarrow (extra `sql`).
 import dataclasses
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from itertools import count
 from operator import attrgetter
 from typing import Any, Final
@@ -23,10 +23,13 @@ from kafkalite.formats.tables.loading import MALFORMED, Undecodable
 MAX_SHOWN: Final = 60
 """The number of characters of a value that a message shows."""
 
-_NEEDS_ESCAPE: Final = re.compile(r'["\\\x00-\x1f]')
+NEEDS_ESCAPE: Final = re.compile(r'["\\\x00-\x1f]')
+"""Finds what JSON must escape. msgspec rejects such a name for a field of a `Struct`."""
+
 _LOWER: Final = str.maketrans("ABCDEFGHIJKLMNOPQRSTUVWXYZ", "abcdefghijklmnopqrstuvwxyz")
 
 
+@lru_cache(maxsize=4096)
 def fold(name: str) -> str:
     """Return the form in which DuckDB compares names: it ignores the case of ASCII letters only."""
     return name.translate(_LOWER)
@@ -129,9 +132,8 @@ class FastDecoder:
         for name in absent:
             types.setdefault(name, _Absent)
 
-        # msgspec rejects the names that JSON must escape.
-        self._is_usable = not any(map(_NEEDS_ESCAPE.search, [*selected, *(others or ())]))
-        types = {name: tp for name, tp in types.items() if not _NEEDS_ESCAPE.search(name)}
+        self._is_usable = not any(map(NEEDS_ESCAPE.search, [*selected, *(others or ())]))
+        types = {name: tp for name, tp in types.items() if not NEEDS_ESCAPE.search(name)}
 
         row_fields = [(f"c{number}", tp, None) for number, tp in enumerate(types.values())]
         rename = {f"c{number}": name for number, name in enumerate(types)}

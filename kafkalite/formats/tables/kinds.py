@@ -12,7 +12,7 @@ fraction or an exponent is a `msgspec.Raw`, which keeps all of its digits. This 
 
 import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time
 from decimal import Context, Decimal, Inexact, InvalidOperation
@@ -24,6 +24,7 @@ from uuid import UUID
 import msgspec
 import pyarrow as pa
 from msgspec import Raw
+from pyarrow import compute
 
 from kafkalite.formats.decoded import json_encoder, text_or_raise
 
@@ -34,6 +35,9 @@ MISFIT: Final = (ValueError, ArithmeticError, RecursionError, msgspec.MsgspecErr
 """What `Kind.convert` raises."""
 
 encode_json: Final = json_encoder(text_or_raise)
+
+_PLAIN_TIME: Final = r"^[1-9]\d{3}-\d\d-\d\dT([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d{1,6})?Z?$"
+"""The times that Arrow and msgspec are known to read alike. `append_table` writes no others after the year 999."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +180,19 @@ def _text_without_numbers(value: Any) -> str:
 
 def _naive_utc(moment: datetime) -> datetime:
     return moment if moment.tzinfo is None else moment.astimezone(UTC).replace(tzinfo=None)
+
+
+def plain_times(kind: Kind, values: Sequence[Any]) -> pa.Array | None:
+    """Convert a whole column of timestamps at once. Return None for other types, or if a value needs `convert`."""
+    if not pa.types.is_timestamp(kind.arrow) or not set(map(type, values)) <= {str, NoneType}:
+        return None
+    try:
+        texts = pa.array(values, pa.string())
+        if compute.match_substring_regex(texts, _PLAIN_TIME).false_count:
+            return None
+        return compute.ascii_rtrim(texts, "Z").cast(TIMESTAMP.arrow).cast(kind.arrow)
+    except ValueError:  # such as February 30
+        return None
 
 
 UNKNOWN: Final = Kind("NULL", pa.null(), _instance(), NoneType)

@@ -27,6 +27,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
+from pyarrow import compute
 
 from kafkalite.errors import QueryError
 from kafkalite.formats.decoded import to_json
@@ -68,7 +69,11 @@ METADATA_COLUMNS: Final[Mapping[str, pa.DataType]] = {
 }
 """The columns that do not come from fields."""
 ON_REQUEST: Final = ("_value", "_key_bytes", "_value_bytes", "_is_tombstone")
+METADATA_MARK: Final = b"kafkalite.metadata"
+"""The key in the Arrow metadata of `METADATA_COLUMNS` by which `append_table` tells them from a user's columns."""
 
+_EARLIEST: Final = pa.scalar(EARLIEST_MS, pa.int64())
+_LATEST: Final = pa.scalar(LATEST_MS, pa.int64())
 _ESCAPE: Final = re.compile(rb"\\x(5c|[89a-f][0-9a-f])")
 _KEY_SERDES: Final[Mapping[str, Any]] = {"int": IntSerde(), "json": JSON, "msgpack": MSGPACK}
 _KEY_FORMAT: Final = " FROM "
@@ -189,7 +194,11 @@ class Layout:
 
     def select(self, names: Iterable[str]) -> pa.Schema:
         """Return the schema of these columns."""
-        return pa.schema([(name, self._arrow_type(name)) for name in names])
+        return pa.schema(map(self._field, names))
+
+    def _field(self, name: str) -> pa.Field:
+        metadata = {METADATA_MARK: b"true"} if name in METADATA_COLUMNS else None
+        return pa.field(name, self._arrow_type(name), metadata=metadata)
 
     def _arrow_type(self, name: str) -> pa.DataType:
         column = self.column(name)
@@ -295,7 +304,7 @@ class Layout:
             arrays = {name: self._array(reading, name) for name in set(names) - {"_error"}}
             if "_error" in names:
                 errors = reading.invalid | reading.unreadable
-                arrays["_error"] = pa.array(list(map(errors.get, range(len(chunk.partitions)))), pa.string())
+                arrays["_error"] = _error_texts(errors, len(chunk.partitions))
             batch = pa.record_batch([arrays[name] for name in names], schema=self.select(names))
         return Decoded(batch, reading.invalid, reading.unreadable)
 
@@ -422,7 +431,11 @@ class Layout:
                 column.widen(kinds.join(column.kind, kind), reason, pinned=reading.pinned)
         self._described.add((is_key, schema))
 
-    def _convert(self, reading: _Reading, column: Column, values: Sequence[Any]) -> list[Any]:
+    def _convert(self, reading: _Reading, column: Column, values: Sequence[Any]) -> Sequence[Any]:
+        times: Sequence[Any] | None = kinds.plain_times(column.kind, values)
+        if times is not None:
+            return times
+
         is_fixed = self._is_final if column is self.key else self._is_fixed
         widens = not is_fixed and column.field not in reading.kept
         converted, misfits = column.convert(values, reading.chunk.place, widens=widens, pinned=reading.pinned)
@@ -432,6 +445,10 @@ class Layout:
     def _decode_keys(self, reading: _Reading) -> None:
         """Decode a chunk's keys into `reading`. A raw or string key is text, unless it has a registered schema."""
         keys = reading.chunk.columns.keys
+        if keys.count(None) == len(keys):
+            reading.values[self.key] = keys
+            return
+
         is_plain = self._keys.format in ("bytes", "str")
         if is_plain and self.key.kind is kinds.TEXT:
             array = _plain_text(keys)
@@ -461,7 +478,7 @@ class Layout:
             case "_timestamp":
                 return _times(chunk.columns.timestamps_ms)
             case "_headers":
-                return pa.array([_header_map(headers) for headers in chunk.columns.headers], arrow)
+                return _header_maps(chunk.columns.headers)
             case "_value":
                 return self._whole_values(reading)
             case "_is_tombstone":
@@ -561,6 +578,21 @@ def _plain_text(items: Sequence[bytes | None]) -> pa.Array | None:
         return None
 
 
+def _error_texts(errors: Mapping[int, str], count: int) -> pa.Array:
+    if not errors:
+        return pa.nulls(count, pa.string())
+    return pa.array(list(map(errors.get, range(count))), pa.string())
+
+
+def _header_maps(headers: Sequence[HeaderTuple]) -> pa.Array:
+    arrow = METADATA_COLUMNS["_headers"]
+    if not any(headers):
+        offsets = pa.repeat(pa.scalar(0, pa.int32()), len(headers) + 1)
+        no_texts = pa.array((), pa.string())
+        return pa.MapArray.from_arrays(offsets, no_texts, no_texts, arrow)
+    return pa.array(list(map(_header_map, headers)), arrow)
+
+
 def _header_map(headers: HeaderTuple) -> Sequence[tuple[str, str | None]]:
     if not headers:
         return ()
@@ -568,6 +600,6 @@ def _header_map(headers: HeaderTuple) -> Sequence[tuple[str, str | None]]:
 
 
 def _times(timestamps_ms: Sequence[int]) -> pa.Array:
-    if timestamps_ms and (max(timestamps_ms) > LATEST_MS or min(timestamps_ms) < EARLIEST_MS):
-        timestamps_ms = [min(max(timestamp, EARLIEST_MS), LATEST_MS) for timestamp in timestamps_ms]
-    return pa.array(timestamps_ms, pa.timestamp("ms", tz="UTC")).cast(METADATA_COLUMNS["_timestamp"])
+    numbers = pa.array(timestamps_ms, pa.int64())
+    clamped = compute.max_element_wise(compute.min_element_wise(numbers, _LATEST), _EARLIEST)
+    return clamped.cast(pa.timestamp("ms", tz="UTC")).cast(METADATA_COLUMNS["_timestamp"])

@@ -47,7 +47,7 @@ class Loader:
         self._serde = serde
         self._schemas = schemas
         self._key_of = key_of
-        self.tp: Any = _declared_type(serde)
+        self.tp: Any = declared_type(serde)
         plain: dict[type, Format] = {BytesSerde: "bytes", StrSerde: "str", UuidSerde: "str", IntSerde: "int"}
         self.format: Format = serde.format if isinstance(serde, TypedSerde) else plain.get(type(serde), "custom")
         self.upcast: Callable[[bytes], bytes] | None = None
@@ -93,7 +93,7 @@ class Loader:
         return _lists(msgspec.to_builtins(value, builtin_types=_NATIVE, enc_hook=str, str_keys=True))
 
 
-def _declared_type(serde: BatchSerde[Any]) -> Any:
+def declared_type(serde: BatchSerde[Any]) -> Any:
     """Return the type that determines the columns, or `Any` if the data determine them."""
     if isinstance(serde, IntSerde):
         return int

@@ -17,7 +17,11 @@ from kafkalite.errors import QueryError, UnsupportedError
 
 pytest.importorskip("pyarrow")
 
+import pyarrow as pa
+
+from kafkalite.formats.tables import kinds
 from kafkalite.formats.tables.chunk import from_batches
+from kafkalite.formats.tables.columns import FastDecoder
 from kafkalite.formats.tables.layout import Layout, to_bytes, to_text
 
 pytestmark = pytest.mark.store("memory")
@@ -230,3 +234,50 @@ def test_only_the_fields_that_are_asked_for_are_decoded(store: kafkalite.Store) 
     (chunk,) = from_batches(raw.batches())
     assert layout.read(chunk, ["id"]).batch.to_pylist() == [{"id": 1}, {"id": 2}]
     assert layout.types()["other"] == "BIGINT"
+
+
+@pytest.mark.parametrize("max_kept_bytes", [0, 1, 1 << 20])
+def test_kept_batches_have_the_final_columns(
+    store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch, max_kept_bytes: int
+) -> None:
+    monkeypatch.setattr("kafkalite.api.export.arrow.MAX_KEPT_BYTES", max_kept_bytes)
+    monkeypatch.setattr("kafkalite.formats.tables.chunk.CHUNK_RECORDS", 1)
+    monkeypatch.setattr("kafkalite.formats.tables.layout.SAMPLE_RECORDS", 0)
+    topic = store.topic("orders", value=kafkalite.JSON)
+    given = [{"n": 1, "note": None}, {"n": 2}, {"n": 2.5}, {"n": 3}, {"late": "x"}, {"n": 4}, {"n": 5}]
+    for value in given:
+        topic.append(value)
+
+    table = topic.to_arrow().read_all()
+
+    assert table.drop_columns(OWN).to_pylist() == [dict.fromkeys(("n", "note", "late")) | value for value in given]
+    assert list(map(str, table.schema.types[:3])) == ["double", "extension<arrow.json>", "string"]
+
+
+def test_a_record_outside_the_sample_is_decoded_once(store: kafkalite.Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kafkalite.formats.tables.layout.SAMPLE_RECORDS", 0)
+    topic = store.topic("orders", value=kafkalite.JSON)
+    topic.append_many([{"n": number} for number in range(10)])
+    decoded: list[bytes] = []
+    decode = FastDecoder.__call__
+
+    def record_and_decode(decoder: FastDecoder, values: list[bytes]) -> Any:
+        decoded.extend(values)
+        return decode(decoder, values)
+
+    monkeypatch.setattr(FastDecoder, "__call__", record_and_decode)
+
+    rows(topic)
+
+    assert decoded.count(b'{"n":5}') == 1
+
+
+@pytest.mark.parametrize("kind", [kinds.TIMESTAMP, kinds.TIMESTAMPTZ], ids=lambda kind: kind.name)
+def test_a_column_of_times_is_converted_as_its_single_values_are(kind: kinds.Kind) -> None:
+    days = ["2024-02-29", "2023-02-29", "0000-01-01", "1000-01-01", "1969-12-31", "9999-12-31", "2024-13-01"]
+    times = ["", "T12", "T00:00:00", " 01:02:03", "T24:00:00", "T23:59:60", "T23:59:59.9", "T23:59:59.9999996"]
+    for text in map("".join, itertools.product(days, times, ["", "Z", "ZZ", "+02:00", "\n"])):
+        column = kinds.plain_times(kind, [text, None])
+
+        assert column is None or column == pa.array([kind.convert(text), None], kind.arrow), text
+    assert kinds.plain_times(kind, ["2024-02-29T00:00:00.5Z", None]) is not None
