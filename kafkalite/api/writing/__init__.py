@@ -16,6 +16,7 @@ Modules:
     bulk            reads the columns of `send_many`
     tables          converts the argument of `append_table`
     dropped_fields  finds the columns that a handle's class would lose
+    record_columns  finds the columns of a table that are metadata from `to_arrow`
     delays          the arguments and ids of scheduled records
 
     transaction_batches  the records of a transaction, and the limit on their size

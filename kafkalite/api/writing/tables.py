@@ -7,8 +7,11 @@ JSON has fewer types than Arrow, so the columns' SQL types are stored in the top
 import re
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from datetime import timedelta
+from functools import lru_cache
+from types import NoneType
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -16,6 +19,7 @@ import pyarrow as pa
 from pyarrow import compute
 
 from kafkalite.api.writing.dropped_fields import dropped_fields
+from kafkalite.api.writing.record_columns import record_columns
 from kafkalite.backend.encoder import TopicEncoder
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.errors import ConfigError, DeserializationError, SerializationError, StorePermissionError
@@ -23,10 +27,12 @@ from kafkalite.formats.serde import BatchSerde, SerializedColumn, recorded, reso
 from kafkalite.formats.serde.plain import BytesSerde, IntSerde
 from kafkalite.formats.serde.spec import OptionalSerde
 from kafkalite.formats.serde.typed import JSON, TypedSerde
-from kafkalite.formats.tables import declared
+from kafkalite.formats.tables import declared, fields
 from kafkalite.formats.tables.chunk import size_of
-from kafkalite.formats.tables.kinds import MAX_DIGITS, UNKNOWN, as_text
+from kafkalite.formats.tables.columns import NEEDS_ESCAPE
+from kafkalite.formats.tables.kinds import MAX_DIGITS, MISFIT, UNKNOWN, as_text
 from kafkalite.formats.tables.layout import LATEST_MS
+from kafkalite.formats.tables.loading import declared_type
 from kafkalite.runtime.log import warn_caller
 
 COMMIT_ROWS: Final = 10_000
@@ -47,6 +53,7 @@ _CONVERT_TO_TIMES: Final = (
     "convert it to times in its own unit. For Unix seconds, use pandas.to_datetime(column, unit='s'), "
     "polars.from_epoch(column, 's') or Arrow's column.cast(pyarrow.timestamp('s'))"
 )
+_MICROSECOND: Final = timedelta(microseconds=1)
 _UTC_TIMESTAMP: Final = pa.timestamp("us", tz="UTC")
 _SQL_TYPES: Final = {
     **{kind.arrow: name for name, kind in declared.SCALARS.items() if not kind.needs_cast},
@@ -97,7 +104,14 @@ class TableRows:
             if column is not None and not (isinstance(column, str) and column in self._types):
                 raise ConfigError(f"{argument}={column!r} is not a column: pass one of {', '.join(self._types)}")
 
+        arguments = [name for name, column in (("_key", key), ("_timestamp", timestamp)) if column == name]
+        omitted = record_columns(self._reader.schema, arguments, _class_fields(self._value_serde))
+        self._field_types = {name: arrow_type for name, arrow_type in self._types.items() if name not in omitted}
+        """The types of the columns that become fields of the values."""
+
     def __iter__(self) -> Iterator[Rows]:
+        if not self._types:  # Arrow lets a table without columns have a length.
+            return
         for batch in self._reader:
             rows_within_size = self._commit_bytes * len(batch) // max(1, batch.nbytes)
             rows_per_commit = max(1, min(COMMIT_ROWS, rows_within_size))
@@ -105,7 +119,11 @@ class TableRows:
                 yield self._convert(batch.slice(start, rows_per_commit))
 
     def _convert(self, batch: pa.RecordBatch) -> Rows:
-        columns = {name: _python_values(name, batch[name], arrow_type) for name, arrow_type in self._types.items()}
+        columns = {
+            name: _python_values(name, batch[name], arrow_type)
+            for name, arrow_type in self._types.items()
+            if name in self._field_types or name == self._key_column
+        }
 
         keys = None
         if self._key_column is not None:
@@ -122,7 +140,8 @@ class TableRows:
         if self._timestamp_column is not None:
             timestamps_ms = column_timestamps_ms(self._timestamp_column, batch[self._timestamp_column])
 
-        return Rows(self._values(columns), keys, timestamps_ms)
+        field_columns = {name: columns[name] for name in self._field_types}
+        return Rows(self._values(batch, field_columns), keys, timestamps_ms)
 
     def _raw_keys(self, keys: list[Any]) -> list[bytes | None]:
         """Encode keys for a handle without a key type, in the topic's format."""
@@ -130,6 +149,9 @@ class TableRows:
             encode = resolve_key(recorded.serde_of(self._key_format)).serialize
         else:
             encode = self._key_from_text
+
+        if self._key_format == recorded.RAW and set(map(type, keys)) <= {str, NoneType}:
+            return [None if key is None else key.encode() for key in keys]  # Inlined for speed: it is the usual case.
 
         raw_keys = []
         for key in keys:
@@ -143,32 +165,36 @@ class TableRows:
         """Encode a key as if a user had typed its text. Raises `SerializationError` unless that fits the format."""
         return recorded.from_text(self._topic_name, "key", self._key_format, as_text(key).encode())
 
-    def _values(self, columns: dict[str, list[Any]]) -> Sequence[Any]:
+    def _values(self, batch: pa.RecordBatch, columns: dict[str, list[Any]]) -> Sequence[Any]:
         """Return each row in the form that the handle's value serde takes: bytes, a dict, or an object of its type."""
         serde = self._value_serde
         is_raw = isinstance(serde, BytesSerde)
         is_json = isinstance(serde, TypedSerde) and serde.format == "json"
         if not is_raw and not is_json:
-            return _as_rows(columns)
+            return _as_rows(columns, len(batch))
 
         # For a handle without a value type, the rows are serialized here, in the topic's format.
         if is_raw and self._value_format == "msgpack":
-            return recorded.serde_of("msgpack").serialize_many(_as_rows(columns))
+            return recorded.serde_of("msgpack").serialize_many(_as_rows(columns, len(batch)))
         if is_raw:
             # The rows will be JSON. This raises `TopicSettingsError` if the topic's format does not accept that.
             recorded.check_format(self._topic_name, "value", self._value_format, "json")
 
         # JSON has no NaN.
-        for name, arrow_type in self._types.items():
-            if _may_have_nan(arrow_type):
+        may_have_infinity = False
+        for name, arrow_type in self._field_types.items():
+            if _may_have_nan(arrow_type) and not _is_all(compute.is_finite, batch[name]):
                 columns[name] = _without_nan(columns[name])
-        rows = _as_rows(columns)
-        if serde == JSON:
-            return rows
+                may_have_infinity |= not _is_all(_is_not_infinite, batch[name])
 
-        documents: Sequence[Any] = JSON.serialize_many(rows)  # type: ignore[attr-defined]  # users see only a `Serde`
-        if is_raw:
-            return documents
+        documents: Sequence[Any] | None = None if may_have_infinity else _encode_unchecked(columns)
+        if documents is None:
+            rows = _as_rows(columns, len(batch))
+            if serde == JSON:
+                return rows
+            documents = JSON.serialize_many(rows)  # type: ignore[attr-defined]  # users see only a `Serde`
+        if is_raw or serde == JSON:
+            return SerializedColumn(documents)
 
         # Reading the JSON back validates the rows, and converts them to the handle's type.
         assert isinstance(serde, TypedSerde)
@@ -203,7 +229,7 @@ class TableRows:
 
     def sql_types(self) -> tuple[tuple[str, str], ...]:
         """Return the name of each column, and the SQL type to store for it."""
-        return tuple((name, _sql_type(arrow_type)) for name, arrow_type in self._types.items())
+        return tuple((name, _sql_type(arrow_type)) for name, arrow_type in self._field_types.items())
 
 
 def store_types(store: Any, topic: Any, sql_types: Iterable[tuple[str, str]]) -> None:
@@ -234,6 +260,13 @@ def _without_optional(serde: BatchSerde[Any]) -> BatchSerde[Any]:
     return serde
 
 
+def _class_fields(serde: BatchSerde[Any]) -> Collection[str]:
+    """Return the names of the fields that a value serde's type has."""
+    if not isinstance(serde, TypedSerde):
+        return ()
+    return fields.of_type(declared_type(serde)).fields
+
+
 def _distinguishes_integers(key_serde: BatchSerde[Any]) -> bool:
     """Return whether a key serde is known to treat 7 and 7.0 differently, and does not ask for floats."""
     if isinstance(key_serde, TypedSerde):
@@ -261,11 +294,31 @@ def _whole_floats_as_integers(name: str, keys: list[Any], arrow_type: pa.DataTyp
     return exact_keys
 
 
-def _as_rows(columns: dict[str, list[Any]]) -> list[dict[str, Any]]:
+def _encode_unchecked(columns: dict[str, list[Any]]) -> list[bytes] | None:
+    """Return each row as `JSON` serializes it, but without its search for infinity, and without a dict for each row.
+
+    Returns None if that is not possible. `JSON` itself then serializes the rows, or says what is wrong with them.
+    """
+    if not columns or any(map(NEEDS_ESCAPE.search, columns)):
+        return None
+    rows = map(_row_class(tuple(columns)), *columns.values(), strict=True)
+    try:
+        return list(map(msgspec.json.Encoder().encode, rows))
+    except (TypeError, *MISFIT):
+        return None
+
+
+@lru_cache(maxsize=64)
+def _row_class(names: tuple[str, ...]) -> type[msgspec.Struct]:
+    rename = {f"c{number}": name for number, name in enumerate(names)}
+    return msgspec.defstruct("Row", list(rename), rename=rename, gc=False)
+
+
+def _as_rows(columns: dict[str, list[Any]], count: int) -> list[dict[str, Any]]:
     """Transpose columns into one dict for each row."""
     # Copying a dict that has all keys, and then filling it, is faster than building each one.
     empty_row = dict.fromkeys(columns)
-    rows = [empty_row.copy() for _ in next(iter(columns.values()), ())]
+    rows = [empty_row.copy() for _ in range(count)]
     for name, values in columns.items():
         for row, value in zip(rows, values, strict=True):
             row[name] = value
@@ -322,13 +375,13 @@ def with_pandas_index(reader: pa.RecordBatchReader, row_count: int | None) -> pa
         for field in reader.schema
         if field.name in indexes and field.name in unnamed and pa.types.is_signed_integer(field.type)
     ]
-    fields = [field for field in reader.schema if field.name not in row_numbers]
+    stored_fields = [field for field in reader.schema if field.name not in row_numbers]
     batches = (batch.drop_columns(row_numbers) for batch in reader)
 
     index = indexes[0]  # A range is never one of several levels.
     is_named_range = isinstance(index, dict) and index["name"] is not None
     if not is_named_range or str(index["name"]) in reader.schema.names:
-        return pa.RecordBatchReader.from_batches(pa.schema(fields), batches)
+        return pa.RecordBatchReader.from_batches(pa.schema(stored_fields), batches)
 
     name = str(index["name"])
     numbers = range(index["start"], index["stop"], index["step"])
@@ -338,7 +391,7 @@ def with_pandas_index(reader: pa.RecordBatchReader, row_count: int | None) -> pa
             "whole table, or save the frame with index=True. To omit the index, call replace_schema_metadata() on the "
             "Arrow table"
         )
-    schema = pa.schema([pa.field(name, pa.int64()), *fields])
+    schema = pa.schema([pa.field(name, pa.int64()), *stored_fields])
     return pa.RecordBatchReader.from_batches(schema, _with_first_column(batches, name, numbers))
 
 
@@ -402,6 +455,8 @@ def _python_values(name: str, array: pa.Array, arrow_type: pa.DataType) -> list[
             raise ValueError(f"{pandas_type[1]} is not supported")
         if re.search(r"(timestamp|time\d\d|duration)\[", type_name):
             array = array.cast(arrow_type)
+        if pa.types.is_timestamp(arrow_type):
+            return _datetimes(array)
         values: list[Any] = array.to_pylist(maps_as_pydicts=maps_as_pydicts)
     except (ValueError, KeyError, OverflowError, pa.ArrowException) as error:
         has_nanoseconds = "[ns" in str(array.type)
@@ -411,6 +466,22 @@ def _python_values(name: str, array: pa.Array, arrow_type: pa.DataType) -> list[
     if arrow_type == pa.json_():
         return [None if text is None else msgspec.json.decode(text) for text in values]
     return values
+
+
+def _datetimes(array: pa.Array) -> list[Any]:
+    """Return timestamps in microseconds as `to_pylist` does, which is slow because it looks up the zone for each."""
+    epoch = pa.scalar(0, array.type).as_py()
+    numbers = array.cast(pa.int64()).to_pylist()
+    return [None if number is None else epoch + _MICROSECOND * number for number in numbers]
+
+
+def _is_all(test: Callable[[pa.Array], pa.Array], array: pa.Array) -> bool:
+    """Return whether a column is one of plain floats, all of which pass a test."""
+    return array.type in (pa.float32(), pa.float64()) and not test(array).false_count
+
+
+def _is_not_infinite(array: pa.Array) -> pa.Array:
+    return compute.invert(compute.is_inf(array))
 
 
 def _may_have_nan(arrow_type: pa.DataType) -> bool:

@@ -349,3 +349,24 @@ def test_a_column_that_loses_nothing_is_accepted(store: kafkalite.Store, value_t
     topic.append_table(pa.Table.from_pylist([row]))
 
     assert [record.value for record in topic.read()] == [Plane("N1")]
+
+
+@pytest.mark.parametrize("value", [None, kafkalite.JSON], ids=["raw", "json"])
+@pytest.mark.parametrize("name", ["plain", 'needs "escapes"'])
+def test_rows_are_stored_as_the_json_serde_writes_them(store: kafkalite.Store, value: Any, name: str) -> None:
+    table = pa.table(
+        {
+            name: ['é"\n', None],
+            "float": [1e21, 0.1],
+            "zoned": [NOON.replace(year=1, microsecond=10), None],
+            "naive": [datetime.max, NOON.replace(tzinfo=None)],  # noqa: DTZ901  (the column has no zone)
+            "price": [Decimal("1.10"), None],
+            "nested": [{"tags": ["a"]}, None],
+        }
+    )
+
+    store.topic("t", value=value).append_table(table)
+
+    assert [record.value for record in store.topic("t").read()] == list(
+        map(kafkalite.JSON.serialize, table.to_pylist())
+    )
