@@ -1,5 +1,7 @@
 """Benchmarks against comparable packages. `docs/benchmarks.md` lists every command, and has the main tables.
 
+`frames` measures `to_arrow`, `append_table` and `send_table` beside SQLite.
+
 The modules that are not commands:
 
 - `measuring`: turns, percentiles and CPU time

@@ -13,6 +13,7 @@ import kafkalite
 from kafkalite.system import disk
 from tests.benchmarks import (
     events,
+    frames,
     growth,
     large,
     ledger,
@@ -97,6 +98,15 @@ def test_growth_is_measured(section: str, capsys: pytest.CaptureFixture[str], tm
     assert growth.main(["--quick", "--only", section, "--directory", str(tmp_path)]) == 0
 
     assert f"| 1 to 100 {section} " in capsys.readouterr().out
+
+
+def test_frames_are_compared_with_sqlite(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    assert frames.main(["--quick", "--directory", str(tmp_path)]) == 0
+
+    shown = capsys.readouterr().out
+    assert "| `to_arrow` |" in shown
+    assert "One call of a processor" in shown
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.usefixtures("markdown_output")
