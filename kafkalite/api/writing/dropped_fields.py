@@ -23,9 +23,12 @@ def dropped_fields(serde: TypedSerde[Any], documents: Sequence[bytes], values: S
         return []
 
     is_ignored: dict[tuple[type, str], bool] = {}  # by the class of the value, and the name of the field
-    for document, value in zip(documents, values, strict=True):
+    for document, value, stored_document in zip(documents, values, serde.serialize_many(values), strict=True):
+        if stored_document == document:
+            continue
+
         given = JSON.deserialize(document)
-        stored = JSON.deserialize(serde.serialize(value))
+        stored = JSON.deserialize(stored_document)
         for name, parent, field in _missing_fields(given, stored, prefix=""):
             if (type(value), name) in is_ignored:
                 continue
