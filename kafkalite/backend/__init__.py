@@ -13,6 +13,7 @@ Modules:
 
     catch_up          reads a compacted topic to its end while the cleaner runs
     partition_order   the order in which a new member visits its partitions
+    turns             how long it stays with one of them
     read_limits       how much memory a worker's member may use
     skips             what a group does about records that were removed unread
     dead_letter       the append that writes a dead letter

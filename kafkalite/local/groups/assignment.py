@@ -3,7 +3,8 @@
 Partitions take turns. A turn lasts for one lookup of the partition's batches (about a thousand batches or 1 MiB, see
 `LogReader`), because switching partitions discards the rest of the lookup. The reader keeps its batch until all its
 records are delivered (`has_rest`). A partition that was read to its end has no turn until it changes (`PendingLogs`),
-unless it is the only one. For `ConsumerGroup.batches(max_records=)`, a turn is only one batch (`end_turn`).
+unless it is the only one. For `ConsumerGroup.batches(max_records=)`, a turn is only one batch (`end_turn`). A turn
+also ends when it has lasted for its share of a round (`backend.turns`).
 
 The member file shows the confirmed positions to other processes. Any of them may step the group, and the member applies
 the change in its next `sync`.
@@ -25,6 +26,7 @@ from kafkalite.backend.read_limits import (
 )
 from kafkalite.backend.skips import reset_offset
 from kafkalite.backend.topic_state import TopicState
+from kafkalite.backend.turns import TurnTimer
 from kafkalite.errors import KafkaliteError, OffsetOutOfRangeError, UnknownTopicError
 from kafkalite.formats.records.native import Columns
 from kafkalite.formats.records.runs import concatenate, size_of
@@ -58,6 +60,7 @@ class OwnedPartitions:
         self.paused: set[int] = set()
         self._pending = PendingLogs(engine)
         self._turns = self._pending.turns
+        self._turn_timer = TurnTimer()
         self._is_turn_over = False
         """Whether `ready` must look for changed partitions first, even if the next one has records at hand."""
         self._interest: tuple[set[int], Interest] | None = None
@@ -269,7 +272,12 @@ class OwnedPartitions:
         if log_id is not None and not self._is_turn_over and self._may_read(log_id, ends):
             reader = self.readers[log_id]
             if reader.has_rest or reader.log.has_looked_up():
-                return log_id  # the current turn continues, without reading the index
+                if not self._turn_timer.is_used_up(log_id, len(self.readers)):
+                    return log_id  # the current turn continues, without reading the index
+                # The partitions that have changed meanwhile must come before this one's next turn.
+                self._engine.read(self._pending.update)
+                if log_id in turns:
+                    turns.move_to_end(log_id)
 
         self._is_turn_over = False
         if log_id is not None and len(self.readers) == 1:
@@ -286,6 +294,7 @@ class OwnedPartitions:
             if not self._may_read(log_id, ends):
                 turns.move_to_end(log_id)
             elif self.has_next(log_id):
+                self._turn_timer.begin(log_id)
                 return log_id
             elif self.readers[log_id].log.is_undecided:
                 # The reader waits at an open transaction. Only further lookups notice if that was abandoned.

@@ -15,6 +15,7 @@ from kafkalite.backend.protocols import (
     MemberConfig,
 )
 from kafkalite.backend.read_limits import MAX_KEPT_BYTES, MAX_TAKEN_BYTES, count_to_take
+from kafkalite.backend.turns import TurnTimer
 from kafkalite.config import INT64_MAX
 from kafkalite.network.client.kafka.member.fetch_buffer import FetchBuffer
 from kafkalite.network.client.kafka.member.partitions import OwnedPartition, OwnedPartitions
@@ -50,6 +51,7 @@ class Delivery:
         self.max_poll_records: int = config.settings["max_poll_records"]
         self.buffer = FetchBuffer(MAX_KEPT_BYTES if config.is_worker else MAX_BUFFERED_BYTES)
         self.first_turn: FirstTurn | None = None
+        self._turn_timer = TurnTimer()
         self.ends: Ends = None
         """The ends with which the caller last asked for records."""
         self._delivered_bytes = 0
@@ -60,6 +62,22 @@ class Delivery:
         if self.first_turn is not None:
             return None
         return next(filter(self._is_ready, self.buffer), None)
+
+    def next_in_turn(self) -> PartitionKey | None:
+        """Like `ready`, but first end a turn that has lasted for its share of a round."""
+        key = self.ready()
+        if key is not None and self._turn_timer.is_used_up(key, len(self._partitions.by_key)):
+            self.buffer.move_to_back(key)
+            key = self.ready()
+            self._turn_timer.begin(key)
+        return key
+
+    def lacks_backlog(self) -> bool:
+        """Return whether a partition has no turn because nothing of it is buffered, although it is not at its end."""
+        return any(
+            self.is_starved(partition) and (partition.reached_end is None or partition.position > partition.reached_end)
+            for partition in self._partitions
+        )
 
     def _is_ready(self, key: PartitionKey) -> bool:
         if key in self._partitions.paused:

@@ -38,6 +38,8 @@ from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import NO_LOGS
 
 JOIN_POLL_SECONDS: Final = 0.005
+SEARCH_SECONDS: Final = 1.0
+"""How often a member looks for partitions whose records wait in the library's queue."""
 WAIT_SECONDS: Final = 0.1
 """The longest single wait for records. After it, `stop` and a closed store are noticed."""
 
@@ -51,6 +53,7 @@ class KafkaMember:
         self.group_id = client.config.group_id
         self._first_assignment = Deadline(JOIN_SECONDS if client.uses_consumer_protocol else 0)
         """Until then, `sync` waits for the member's first assignment."""
+        self._next_search = Deadline(SEARCH_SECONDS)
         self._has_tried = False
         """Whether `wait` has fetched once after its deadline."""
 
@@ -135,7 +138,23 @@ class KafkaMember:
 
     def ready(self, ends: Mapping[PartitionKey, int] | None) -> PartitionKey | None:
         self._delivery.ends = ends
-        return self._delivery.ready()
+        if self._next_search.passed():
+            self._fetch_missing_partitions()
+            self._next_search = Deadline(SEARCH_SECONDS)
+        return self._delivery.next_in_turn()
+
+    def _fetch_missing_partitions(self) -> None:
+        """Empty the library's queue until each partition of a backlog has records, as far as the buffer allows.
+
+        That queue may have a megabyte of one partition before the first record of the next.
+        """
+        delivery = self._delivery
+        previous_bytes = None
+        while delivery.buffer.total_bytes != previous_bytes and not delivery.buffer.is_full:
+            if delivery.ready() is None or not delivery.lacks_backlog():
+                return
+            previous_bytes = delivery.buffer.total_bytes
+            self._fetcher.fetch(0)
 
     def wait(self, ends: Mapping[PartitionKey, int] | None, deadline: Deadline) -> bool:
         delivery = self._delivery
