@@ -37,7 +37,7 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.formats.position_groups import is_position_group
-from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, parse_headers
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX, MAX_ADDED_BYTES, is_late_copy, parse_headers
 from kafkalite.formats.records.limits import record_size
 from kafkalite.formats.serde import JSON
 from kafkalite.model import Record
@@ -148,6 +148,7 @@ def resend(
         UnknownTopicError: The dead letter topic or a destination does not exist.
         ConfigError: `to` is `None`, and a selected letter has no source topic, or one that another group reads. Or a
             destination is the dead letter topic itself or `TOPIC.skipped`, or that topic is used for something else.
+            Or a selected record is the copy of a late one, as in a topic `NAME.late`.
         InvalidGroupIdError: The topic's name is too long for the group `resend-TOPIC`.
         RecordTooLargeError: A letter exceeds its destination's `max_message_bytes`.
         InvalidRecordError: A letter for a compacted topic has no key.
@@ -177,6 +178,17 @@ def _parse_letter(record: RawRecord) -> DeadLetter:
     if base_name in _RESERVED_TOPICS:
         return letter._replace(source_topic=None)
     return letter
+
+
+def check_not_late(letter: DeadLetter) -> None:
+    """Raise `ConfigError` if a letter is really the copy of a late record."""
+    record = letter.record
+    if is_late_copy(record.headers):
+        raise ConfigError(
+            f"the record in {record.topic!r}, partition {record.partition}, offset {record.offset} is not a dead "
+            f"letter, but a late record that {letter.source_topic!r} still has, and it would be late again: to count "
+            "it, run the query or the processor again from the start, with a longer grace period"
+        )
 
 
 def _skipped_topic(store: Store, letters: RawTopic) -> RawTopic | None:
@@ -467,6 +479,7 @@ class _Resender:
 
     def _send(self, transaction: Transaction, letter: DeadLetter) -> str:
         """Add a letter to a transaction, without the headers that describe its failure. Return its destination."""
+        check_not_late(letter)
         record = letter.record
         name = self._to or letter.source_topic
         if name is None:

@@ -14,7 +14,7 @@ from kafkalite.console.display import MAX_PREVIEW_CHARACTERS, Kind, field_paths,
 from kafkalite.console.listing import FIRST_PAGE, Listing, Row
 from kafkalite.console.search import Cursor, Raw, RawRecord, RecordFilter, open_topic
 from kafkalite.errors import InvalidTopicError, OffsetOutOfRangeError, StorePermissionError, UnknownTopicError
-from kafkalite.formats.records.dead_letter import HEADER_PREFIX
+from kafkalite.formats.records.dead_letter import HEADER_PREFIX, is_late_copy
 from kafkalite.formats.serde import recorded
 from kafkalite.formats.tables.registered import Schemas
 
@@ -233,13 +233,14 @@ class RecordOperations:
 
 def _row(record: RawRecord, key: bytes | None, value: bytes | None, record_filter: RecordFilter) -> Row:
     """Return a record as a list shows it. `key` and `value` are the result of `record_filter.decode`."""
+    has_source = any(name == HEADER_PREFIX + "topic" for name, _ in record.headers)
     return {
         "partition": record.partition,
         "offset": record.offset,
         "time": record.timestamp_ms,
         "key": render(key, record_filter.key_type, MAX_PREVIEW_CHARACTERS),
         "value": render(value, record_filter.type, MAX_PREVIEW_CHARACTERS),
-        "is_dead_letter": any(name == HEADER_PREFIX + "topic" for name, _ in record.headers),
+        "is_dead_letter": has_source and not is_late_copy(record.headers),
     }
 
 

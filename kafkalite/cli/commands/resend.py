@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import rich_click as click
 
 import kafkalite
-from kafkalite.api.dead_letters import SourceGroups
+from kafkalite.api.dead_letters import SourceGroups, check_not_late
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError, examples
 from kafkalite.cli.command import StoreCommand
@@ -103,6 +103,7 @@ def resend(store: str, name: str, *, target: str | None, dry_run: bool, as_json:
         def is_selected(letter: kafkalite.DeadLetter) -> bool:
             if not letter_filter.matches(as_text(letter)):
                 return False
+            check_not_late(letter)
             check_topic(_destination(letter, target))
             return True
 

@@ -1,7 +1,7 @@
 """The headers of dead letters, and the topics that can hold them."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from kafkalite.errors import ConfigError, DeserializationError, text_of
@@ -23,8 +23,13 @@ MAX_ADDED_BYTES: Final = 64 * 1024
 
 
 def is_automatic(topic_name: str) -> bool:
-    """Return whether this is the name of an automatic dead letter topic, from which `delete_key` removes letters."""
-    return topic_name.endswith(AUTOMATIC_SUFFIX)
+    """Return whether this names a topic of automatic dead letters or late records, which `delete_key` searches."""
+    return topic_name.endswith((AUTOMATIC_SUFFIX, LATE_SUFFIX))
+
+
+def is_late_copy(headers: Sequence[tuple[str, bytes | None]]) -> bool:
+    """Return whether a record is the copy of a late one. The dead letter of such a copy has further headers."""
+    return bool(headers) and headers[-1] == LATE_HEADER
 
 
 def check_target(name: str, settings: Mapping[str, Any], sources: Mapping[str, Mapping[str, Any]]) -> None:

@@ -173,20 +173,20 @@ class _Deletion:
             letter_topic = snapshot.topic_of_log(log_id)
             if letter_topic is None or self._topic.has_log(log_id):
                 continue
-            batches = self._uncopied_letters(snapshot, log_id)
+            batches = self._uncopied_letters(snapshot, log_id, letter_topic.name)
             if batches:
                 remembered = index.remembered_batches(snapshot.lmdb_transaction, log_id)
                 logs.append(_KeyBatches(letter_topic, log_id, batches, remembered))
         return logs
 
-    def _uncopied_letters(self, snapshot: Snapshot, log_id: int) -> list[tuple[BatchRow, list[int]]]:
+    def _uncopied_letters(self, snapshot: Snapshot, log_id: int, log_name: str) -> list[tuple[BatchRow, list[int]]]:
         """Return a log's batches that have dead letters of the key and no copy yet, with the offsets of the letters."""
         topic_key = (self._topic.name.encode(), self._key)
         start = self._offsets[log_id][-1] + 1 if log_id in self._offsets else 0
 
         batches = []
         for row in self._search.batches(snapshot, log_id, topic_key, start):
-            letters = key_search.records_in(self._engine, log_id, row)
+            letters = key_search.records_in(self._engine, log_id, row, log_name)
             offsets = [offset for letter_key, offset in letters if letter_key == topic_key and offset >= start]
             if offsets:
                 batches.append((row, offsets))

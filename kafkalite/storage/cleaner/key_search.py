@@ -1,5 +1,7 @@
 """Finds a key's scheduled records and automatic dead letters, which no key index lists.
 
+The copies of late records in the topics `NAME.late` count as such letters.
+
 Each process keeps a *key list* of the delayed log and of each automatic dead letter topic: a hash and an offset for
 each record, 16 bytes in memory. The first search reads the whole log, and a later one only what was appended since. So
 deleting many keys reads each log once, and an append costs nothing extra.
@@ -95,9 +97,12 @@ class KeySearch:
             key_list = _KeyList(start)
             self._lists[log_id] = key_list
 
+        topic = None if log_id == DELAYED_LOG else engine.read(Snapshot.topic_of_log, log_id)
+        log_name = topic.name if topic else ""
+
         # Beyond `end`, a batch that is published during the scan could be skipped.
         for row in takewhile(lambda row: row.last_offset < end, published.forward(engine, log_id, key_list.end)):
-            for topic_key, offset in records_in(engine, log_id, row):
+            for topic_key, offset in records_in(engine, log_id, row, log_name):
                 key_list.add(topic_key, offset)
                 if log_id != DELAYED_LOG:
                     topic_name, _ = topic_key
@@ -143,18 +148,21 @@ class _KeyList:
         return [offset for entry_hash, offset in _ENTRY.iter_unpack(bucket) if entry_hash == key_hash]
 
 
-def records_in(engine: Engine, log_id: int, row: BatchRow) -> Iterator[tuple[TopicKey, int]]:
+def records_in(engine: Engine, log_id: int, row: BatchRow, log_name: str) -> Iterator[tuple[TopicKey, int]]:
     """Yield a batch's scheduled records or dead letters that have a key, each with its offset.
 
     A letter that has failed again, in a group of a dead letter topic, is yielded for each topic that it has come from.
+    `log_name` is the name of the log's topic. An application may have its own topic that ends in `.late`, so only the
+    marked copies count there.
     """
+    needs_mark = log_name.endswith(dead_letter.LATE_SUFFIX)
     envelope, columns = batch.decode(published.read(engine, log_id, row))
     if envelope.attributes & (TRANSACTIONAL | CONTROL):
         # Only a Kafka client writes such a batch, so it has no automatic dead letters.
         return
 
     for offset, key, value, headers in zip(columns.offsets, columns.keys, columns.values, columns.headers, strict=True):
-        if key is None:
+        if key is None or (needs_mark and not dead_letter.is_late_copy(headers)):
             continue
         if log_id != DELAYED_LOG:
             for topic_name in dead_letter.source_topics(headers):
