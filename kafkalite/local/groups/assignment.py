@@ -37,8 +37,11 @@ from kafkalite.local.read.reader import PartitionReader
 from kafkalite.model import TopicPartition
 from kafkalite.storage.changes import PendingLogs
 from kafkalite.storage.engine import Engine
+from kafkalite.system.clock import Deadline
 from kafkalite.system.wakeup import Interest
 
+UPDATE_SECONDS: Final = 1.0
+"""How long partitions with records at hand may take turns before those that have changed get one too."""
 PART_RECORDS: Final = 1000
 """The maximum number of records in one part of a batch that is delivered in parts. Each part is a copy."""
 
@@ -61,6 +64,7 @@ class OwnedPartitions:
         self._pending = PendingLogs(engine)
         self._turns = self._pending.turns
         self._turn_timer = TurnTimer()
+        self._next_update = Deadline(UPDATE_SECONDS)
         self._is_turn_over = False
         """Whether `ready` must look for changed partitions first, even if the next one has records at hand."""
         self._interest: tuple[set[int], Interest] | None = None
@@ -272,10 +276,15 @@ class OwnedPartitions:
         if log_id is not None and not self._is_turn_over and self._may_read(log_id, ends):
             reader = self.readers[log_id]
             if reader.has_rest or reader.log.has_looked_up():
-                if not self._turn_timer.is_used_up(log_id, len(self.readers)):
+                is_used_up = self._turn_timer.is_used_up(log_id, len(self.readers))
+                if not is_used_up and not self._next_update.passed():
                     return log_id  # the current turn continues, without reading the index
+
                 # The partitions that have changed meanwhile must come before this one's next turn.
                 self._engine.read(self._pending.update)
+                self._next_update = Deadline(UPDATE_SECONDS)
+                if not is_used_up:
+                    return log_id
                 if log_id in turns:
                     turns.move_to_end(log_id)
 

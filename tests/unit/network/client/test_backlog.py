@@ -3,14 +3,16 @@
 import json
 from collections import deque
 from contextlib import closing
+from itertools import islice
 from typing import Any
 
 import confluent_kafka
 import pytest
 
 import kafkalite
+from kafkalite.backend import turns
 from kafkalite.network.client.kafka import reader
-from kafkalite.network.client.kafka.member import client, delivery, fetcher
+from kafkalite.network.client.kafka.member import client, delivery, fetcher, member
 from kafkalite.network.protocol.apis.api_versions import WORKER_SOFTWARE
 from tests.kit.manual_clock import until
 
@@ -92,3 +94,32 @@ def test_a_server_sends_a_worker_uncompressed_batches(server: kafkalite.Server, 
 
         assert values == [bytes(900_000)] * 10
         until(lambda: consumer.poll(0.01) is None and received_bytes[-1] > 9_000_000, "the client counts their bytes")
+
+
+def test_a_slow_member_visits_a_partition_that_is_far_back_in_the_queue(
+    served: kafkalite.Store, cluster: kafkalite.Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each turn is used up at once here, as if every record took seconds."""
+    monkeypatch.setattr(turns, "ROUND_SECONDS", 0.0)
+    monkeypatch.setattr(member, "SEARCH_SECONDS", 0.0)
+    monkeypatch.setattr(fetcher, "READ_AHEAD_RECORDS", 10)
+    monkeypatch.setattr(fetcher, "SERVE_SECONDS", 3600.0)
+    for partition in range(PARTITIONS):
+        served.topic("t", partitions=PARTITIONS).append_many([b"x"] * RECORDS, partition=partition)
+    real_fetched = reader.fetched
+    arrived: list[Any] = []
+    queue: deque[Any] = deque()
+
+    def fetched(consumer: Any, max_records: int, seconds: float) -> list[Any]:
+        arrived.extend(real_fetched(consumer, max_records, seconds))
+        if sum(message.error() is None for message in arrived) == PARTITIONS * RECORDS:
+            queue.extend(sorted(arrived, key=lambda message: message.partition()))
+            arrived.clear()
+        return [queue.popleft() for _ in range(min(max_records, len(queue)))]
+
+    monkeypatch.setattr(client, "fetched", fetched)
+
+    with cluster.consumer_group("g", "t", max_poll_records=10) as group:
+        visited = {batch.partition for batch in islice(group.batches(), 2 * PARTITIONS)}
+
+    assert visited == set(range(PARTITIONS))
