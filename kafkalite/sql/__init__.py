@@ -49,14 +49,12 @@ Terms:
     *source*            The topic that it follows.
     *retract*           To take back a result that was emitted.
     *window*            An interval of timestamps whose records are aggregated together.
-    *stream time*       The greatest timestamp that was read from a partition.
-    *watermark*         The time that closes windows: the least stream time of the partitions that have unread records,
-                        or the greatest of all when none has.
     *persistent query*  A streaming query that is kept in the store, and writes to a topic.
     *revision*          A number that increases when CREATE OR REPLACE changes a persistent query.
     *state topic*       The compacted topic with a persistent query's state.
     *query checkpoint*  The record there with the offsets, column types and counts that belong to that state.
 
+Stream time, watermark, late and idle are defined in `event_time`, and filler in `fillers`.
 Chunk is a term of `storage`; here, it consists of the records that a query processes at once. Column, widen and dead
 letter are from `formats`, and claim is from `backend`.
 """

@@ -22,13 +22,14 @@ from kafkalite.errors import (
     UnknownTopicError,
 )
 from kafkalite.formats.decoded import entry
+from kafkalite.formats.records.dead_letter import LATE_SUFFIX
 from kafkalite.formats.tables.declared import KEY_PREFIX, TOPIC, Declaration
 from kafkalite.formats.tables.readers import MAX_OFFSET, offset_ranges, read_ranges
 from kafkalite.runtime.log import RepeatedLog
 from kafkalite.sql.claim import Claim
+from kafkalite.sql.event_time import NO_TIME
 from kafkalite.sql.statement import Select
 from kafkalite.sql.topics import RawTopic
-from kafkalite.sql.window import NO_TIME
 
 rarely: Final = RepeatedLog("kafkalite.sql")
 
@@ -76,6 +77,23 @@ class Definition(msgspec.Struct, frozen=True):
     """How often the query was replaced."""
     start_offsets: dict[int, int] = {}
     """Where the first run begins, if not at the start of the source: see `unnamed_inserts`."""
+    upcast: list[str] = []
+    """Those of the `typed` topics whose handles had an `upcast`."""
+
+    @property
+    def late_name(self) -> str:
+        """The name of the topic for the query's late records, without its suffix."""
+        return self.name[:MAX_NAME_CHARACTERS]
+
+    @property
+    def outputs(self) -> set[str]:
+        """The topics to which the query writes results, dead letters or late records."""
+        names = {self.target}
+        if self.dead_letter is not None:
+            names.add(self.dead_letter)
+        if self.select.window is not None:
+            names.add(self.late_name + LATE_SUFFIX)
+        return names
 
     @property
     def group_id(self) -> str:
@@ -112,6 +130,8 @@ class QueryCheckpoint(msgspec.Struct):
     counts: dict[str, int] = {}
     error: str | None = None
     """Why the last run stopped, if it failed."""
+    idle: list[int] = []
+    """The partitions that are idle, in ascending order."""
 
 
 def key_of(name: str) -> bytes:

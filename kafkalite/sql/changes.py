@@ -53,7 +53,7 @@ class StreamingQuery:
             for step in pipeline.steps():
                 if step.error is not None:
                     raise step.error
-                if step.late and not self.warnings:
+                if step.late is not None and not self.warnings:
                     self.warnings.append(LATE_WARNING)
                     log.warning("%s", LATE_WARNING)
                 yield from step.changes

@@ -32,8 +32,9 @@ from kafkalite.sql.claim import Claim
 from kafkalite.sql.columns import declared_types
 from kafkalite.sql.database import Interruptible, connect
 from kafkalite.sql.ksql import SPELLINGS
+from kafkalite.sql.late import HEADER_BYTES
 from kafkalite.sql.persistent import COUNTS, Compiled, committed_offsets
-from kafkalite.sql.pipeline import Types
+from kafkalite.sql.pipeline import Types, log
 from kafkalite.sql.plan import Plan, as_literals, current_time
 from kafkalite.sql.statement import Create, Drop, Parameters, Select
 from kafkalite.sql.topics import AnyTopic, RawTopic, referenced_topics
@@ -44,8 +45,6 @@ MAX_CLAIMS: Final = 5
 """How often a statement tries to claim a query that a runner keeps taking back."""
 QUERY_OPTIONS: Final = ("on_error", "dead_letter")
 QUERY_ID: Final = re.compile(r"[A-Za-z0-9._-]+")
-DEAD_LETTER_HEADER_BYTES: Final = 8192
-"""The room for the headers that a dead letter has in addition to the record."""
 QUERY_COLUMNS: Final = {
     **dict.fromkeys(("name", "status", "source", "target"), "VARCHAR"),
     **dict.fromkeys(("lag", *COUNTS), "BIGINT"),
@@ -139,6 +138,7 @@ class Creation:
             dead_letter=dead_letter,
             types={},
             typed=[topic.name for topic in plan.topics.values() if topic.needs_handle],
+            upcast=[topic.name for topic in plan.topics.values() if topic.has_upcast],
             reads_table=plan.source.is_compacted,
             end_offsets=plan.source.raw.end_offsets(),
             clears_target=False,
@@ -216,6 +216,8 @@ class Creation:
         old = current.queries.get(name.lower())
         if old is not None and old.id != definition.id:
             _delete_progress(store, old.group_id, old.state_topic)
+        if old is not None and definition.kind == "INSERT" and old.select != definition.select:
+            log.info("replaced the SQL of the query %r, which was: %s", name, old.sql)
         if earlier_group is not None:
             _delete_progress(store, earlier_group, state_topic=earlier_group)
 
@@ -236,7 +238,7 @@ class Creation:
             raise QueryError(f"the query {old.name!r} already exists: use CREATE OR REPLACE, IF NOT EXISTS, or DROP it")
 
         is_same = self._is_same(old)
-        if new.kind == "INSERT" and not is_same:
+        if new.kind == "INSERT" and not is_same and not self._corrects(old):
             raise QueryError(
                 f"the query {old.name!r} already exists with different SQL, and a new one would process all records "
                 f"again:\n    {old.sql}\nTo run both, name this one: INSERT INTO {self._statement.name} "
@@ -249,12 +251,20 @@ class Creation:
             return f"The query {old.name} already exists."
         return None
 
-    def _is_same(self, old: Definition, *ignored: str) -> bool:
-        """Return whether a stored query is this one, apart from its options and the `ignored` keys of the tree."""
+    def _corrects(self, old: Definition) -> bool:
+        """Return whether this INSERT replaces one that has stopped. There is no INSERT OR REPLACE to say so."""
         new = self.definition
         if (old.kind, old.target, old.sources) != (new.kind, new.target, new.sources):
             return False
-        return self._old_plan(old).is_same(self._plan, *ignored)
+        checkpoint = catalog.last_checkpoint(self._store, old)
+        return checkpoint is not None and checkpoint.error is not None
+
+    def _is_same(self, old: Definition) -> bool:
+        """Return whether a stored query is this one, apart from its options."""
+        new = self.definition
+        if (old.kind, old.target, old.sources) != (new.kind, new.target, new.sources):
+            return False
+        return self._old_plan(old).is_same(self._plan)
 
     def _old_plan(self, old: Definition) -> Plan:
         return self._plan_of(old.select, old.parameters, self.definition.now)
@@ -270,7 +280,7 @@ class Creation:
             new = msgspec.structs.replace(new, clears_target=self._is_reusing_table(current))
         else:
             kept = {"name": old.name, "id": old.id, "now": old.now, "clears_target": old.clears_target}
-            if new.kind == "INSERT":  # only its options can change
+            if new.kind == "INSERT":
                 kept["start_offsets"] = old.start_offsets
             new = msgspec.structs.replace(new, **kept, revision=old.revision + 1)
 
@@ -316,7 +326,7 @@ class Creation:
         """Return why the new query cannot continue with the state and the offsets of the old one, if it cannot."""
         if len({(query.sources[0], query.kind, query.reads_table) for query in (old, self.definition)}) > 1:
             return "its source or its kind has changed"
-        if self._is_same(old, "try_cast"):
+        if self._old_plan(old).is_corrected_by(self._plan):
             return None
 
         old_signature = None
@@ -338,7 +348,7 @@ class Creation:
         settings = {"partitions": source.partition_count, "max_message_bytes": size, **formats, **self._settings}
         settings["cleanup_policy"] = self._policy
         if definition.dead_letter is not None:
-            letter_settings = {"max_message_bytes": size + DEAD_LETTER_HEADER_BYTES}
+            letter_settings = {"max_message_bytes": size + HEADER_BYTES}
             letters = catalog.open_or_create(self._store, definition.dead_letter, **letter_settings)
             check_target(letters.name, letters.settings, {source.name: source.settings})
         return catalog.open_or_create(self._store, definition.target, **settings)
@@ -419,13 +429,13 @@ def _check_no_cycle(new: Definition, others: Sequence[Definition]) -> None:
         raise ConfigError(f"dead_letter={new.dead_letter!r} is the query's target: use a different topic")
 
     # Find all topics that the query's results reach, directly or through other queries.
-    reached = {new.target, new.dead_letter}
+    reached = new.outputs
     previous_size = 0
     while previous_size < len(reached):
         previous_size = len(reached)
         for query in others:
             if query.sources[0] in reached:
-                reached |= {query.target, query.dead_letter}
+                reached |= query.outputs
 
     if new.sources[0] in reached:
         raise ConfigError(f"the query would read its own results from {new.sources[0]!r}: write to another topic")

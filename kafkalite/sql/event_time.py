@@ -11,7 +11,8 @@ can pass a partition only while that is idle. So unless one was, lateness depend
 and every replay gives the same result.
 
 A partition becomes *idle* after a time without a record, once the persistent queries that fill it have caught up. It is
-not idle while it has unread records.
+not idle while it has unread records. When records arrive after a silence or a restart, they may be the start of a
+backlog. So those queries have to catch up again before the other partitions count as idle again.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -49,14 +50,21 @@ class EventTime[P: Hashable]:
     """
 
     def __init__(
-        self, idle_after: timedelta = IDLE, watch_fillers: Callable[[P], HasCaughtUp] = lambda _: always
+        self,
+        idle_after: timedelta = IDLE,
+        watch_fillers: Callable[[P], HasCaughtUp] = lambda _: always,
+        topic_of: Callable[[P], Hashable] = lambda partition: partition,
     ) -> None:
+        """Partitions for which `topic_of` returns the same have the same fillers, and share their lookups."""
         self.stream_times_ms: dict[P, int] = {}
         self.watermark_ms = NO_TIME
         self.idle: set[P] = set()
         self._idle_seconds = idle_after.total_seconds()
         self._watch_fillers = watch_fillers
+        self._topic_of = topic_of
         self._silences: dict[P, _Silence] = {}
+        self._may_have_backlog = True
+        """Whether a silence has ended, or the run has begun, since the fillers of the idle partitions were checked."""
 
     def times_of(self, partition: P, timestamps_ms: Sequence[int], limit_ms: int) -> list[int]:
         """Return the stream time after each of a partition's next records. This changes nothing.
@@ -72,8 +80,10 @@ class EventTime[P: Hashable]:
         times_ms = self.times_of(partition, timestamps_ms, limit_ms)
         if times_ms and min(timestamps_ms) <= limit_ms:
             self.stream_times_ms[partition] = times_ms[-1]
+            silence = self._silences.pop(partition, None)
+            if partition in self.idle or (silence is not None and silence.deadline.passed()):
+                self._may_have_backlog = True
             self.idle.discard(partition)
-            self._silences.pop(partition, None)
         return times_ms
 
     def slowest(self, partitions: Iterable[P], unread: Collection[P], *, is_finite: bool) -> list[P]:
@@ -87,6 +97,10 @@ class EventTime[P: Hashable]:
 
     def advance(self, partitions: Collection[P], unread: Collection[P], *, is_finite: bool) -> None:
         """Advance the watermark. The arguments are those of `slowest`, and `unread` must be fresh in each call."""
+        watches: dict[Hashable, HasCaughtUp] = {}
+        if self._may_have_backlog and not is_finite:
+            self._recheck_idle(watches)
+
         if slowest := self.slowest(partitions, unread, is_finite=is_finite):
             time_ms = self.stream_times_ms.get(slowest[0], NO_TIME)
         else:
@@ -96,15 +110,32 @@ class EventTime[P: Hashable]:
         # A query that has just caught up may have written to the partition. So this counts only from the next call on.
         if not is_finite:
             silent = [partition for partition in partitions if partition not in unread and partition not in self.idle]
-            self.idle.update(filter(self._has_become_idle, silent))
+            self.idle.update(partition for partition in silent if self._has_become_idle(partition, watches))
 
-    def _has_become_idle(self, partition: P) -> bool:
+    def _recheck_idle(self, watches: dict[Hashable, HasCaughtUp]) -> None:
+        """Make the idle partitions that have fillers wait for those again, but not for another silence."""
+        for partition in list(self.idle):
+            has_caught_up = self._watch(partition, watches)
+            if has_caught_up is not always:
+                self.idle.remove(partition)
+                silence = self._silences[partition] = _Silence(0)
+                silence.has_caught_up = has_caught_up
+        self._may_have_backlog = False
+
+    def _watch(self, partition: P, watches: dict[Hashable, HasCaughtUp]) -> HasCaughtUp:
+        """Watch a partition's fillers. `watches` has the watches that this call of `advance` has begun, by topic."""
+        topic = self._topic_of(partition)
+        if topic not in watches:
+            watches[topic] = self._watch_fillers(partition)
+        return watches[topic]
+
+    def _has_become_idle(self, partition: P, watches: dict[Hashable, HasCaughtUp]) -> bool:
         silence = self._silences.setdefault(partition, _Silence(self._idle_seconds))
         if not silence.deadline.passed():
             return False
         # Looking up the queries only now spares a live feed that cost after each record.
         if silence.has_caught_up is None:
-            silence.has_caught_up = self._watch_fillers(partition)
+            silence.has_caught_up = self._watch(partition, watches)
         return silence.has_caught_up()
 
 

@@ -5,12 +5,15 @@ A copy has the headers of a dead letter, so that erasure finds it. `resend` refu
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from kafkalite import Store, Topic, Transaction
 from kafkalite.errors import TopicSettingsError, UnknownTopicError
 from kafkalite.formats.records.dead_letter import LATE_HEADER, LATE_SUFFIX, check_target, letter_headers
 from kafkalite.formats.tables.chunk import Chunk
+
+HEADER_BYTES: Final = 8192
+"""The room for the headers that a dead letter or a late copy has in addition to the record."""
 
 
 def open_late_topic(store: Store, name: str, sources: Iterable[Topic[Any, Any]]) -> Topic[bytes, Any]:
@@ -19,7 +22,7 @@ def open_late_topic(store: Store, name: str, sources: Iterable[Topic[Any, Any]])
     try:
         topic = store.topic(late_name, create=False)
     except UnknownTopicError:
-        max_message_bytes = max(source.settings["max_message_bytes"] for source in sources)
+        max_message_bytes = max(source.settings["max_message_bytes"] for source in sources) + HEADER_BYTES
         with suppress(TopicSettingsError):  # another process created it first
             store.topic(late_name, partitions=1, retention_ms=-1, max_message_bytes=max_message_bytes)
         topic = store.topic(late_name, create=False)

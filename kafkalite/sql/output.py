@@ -131,6 +131,8 @@ class RecordOutput:
         self.members: dict[str, str] = {}
         self._copied: set[str] = set()
         """The parts that are those of the source record."""
+        self._needs_time = False
+        """Whether the query computes each record's timestamp."""
         self._header_bytes: Callable[[str], bytes] = str.encode
         """Encodes a header value that the query returns as text."""
 
@@ -155,6 +157,8 @@ class RecordOutput:
             if "_timestamp" not in parts:
                 self._copied.add("_timestamp")
         computed = {name: part for name, part in parts.items() if name not in self._copied}
+        # The only row of a query without GROUP BY exists before any record, and has no time then.
+        self._needs_time = "_timestamp" in computed and (groups is None or groups.width > 0)
         table, *column = computed.get("_key", {}).get("column_names") or [""]
         if column == ["_key"]:  # The key of a joined table keeps its bytes too.
             computed["_key"] = expression(database, f"{quoted(table)}._key_bytes")
@@ -270,6 +274,10 @@ class RecordOutput:
         parts: dict[str, Sequence[Any]] = {}
         if not self._plan.is_copy:
             parts = dict(zip(PARTS, zip(*rows.rows, strict=True), strict=False))
+            if self._needs_time and None in parts["_timestamp"]:
+                raise QueryError(
+                    "_timestamp is null: leave such records out with WHERE, or use coalesce(…, _timestamp)"
+                )
             parts["_timestamp"] = [NO_TIMESTAMP if time_ms is None else time_ms for time_ms in parts["_timestamp"]]
             parts["_headers"] = [self._headers(headers) if headers else () for headers in parts["_headers"]]
             earliest_ms = min(parts["_timestamp"])

@@ -1,14 +1,16 @@
 """One execution of a persistent query: it writes the changes to the target topic exactly once.
 
-Each chunk is one transaction, which commits the results, the dead letters, the changed state and the offsets. A query
-that was killed therefore continues where it stopped. A chunk with many dead letters takes several transactions.
+Each chunk is one transaction, which commits the results, the dead letters, the late records, the changed state and the
+offsets. A query that was killed therefore continues where it stopped. A chunk with many dead letters takes several
+transactions.
 """
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from itertools import groupby
-from typing import Any, Final, NoReturn, Self
+from typing import Any, Final, Literal, NoReturn, Self
 
 import msgspec
 
@@ -16,6 +18,7 @@ from kafkalite import (
     GroupMetadata,
     GroupPartition,
     KafkaliteError,
+    KafkaTimeoutError,
     OutcomeUnknownError,
     Store,
     TopicPartition,
@@ -39,10 +42,15 @@ from kafkalite.sql.catalog import CHECKPOINT, Catalog, Definition, QueryCheckpoi
 from kafkalite.sql.changes import refuse_table
 from kafkalite.sql.columns import type_name
 from kafkalite.sql.database import Interruptible, connect
+from kafkalite.sql.event_time import IDLE
+from kafkalite.sql.fillers import CHECK_SECONDS, FillerWatch, watch_tables
+from kafkalite.sql.late import open_late_topic, send_late
 from kafkalite.sql.output import NO_TIMESTAMP, RecordOutput
 from kafkalite.sql.pipeline import Pipeline, PipelineStep, Types, log
 from kafkalite.sql.plan import Plan
+from kafkalite.sql.table import SKIP_HINT
 from kafkalite.sql.topics import AnyTopic, RawTopic
+from kafkalite.system import clock
 
 COUNTS: Final = ("read", "written", "late", "failed", "invalid")
 """Records read, written, left out because they were late or failed, and read with nulls and an `_error`."""
@@ -65,23 +73,48 @@ def _no_identities() -> list[Any]:
     return []
 
 
+def _missing_handle(definition: Definition, topic: str) -> UnsupportedError:
+    what = "upcast" if topic in definition.upcast else "serdes"
+    return UnsupportedError(
+        f"the query {definition.name!r} was created with the {what} of {topic!r}, and cannot decode that topic "
+        "otherwise: run it in Python, and pass the same handle in topics=, as in QueryRunner(store, topics=[…])"
+    )
+
+
+def _stopped(definition: Definition, cause: QueryError) -> QueryError:
+    """Return the error of a query that stops at a record. It names only remedies that get past that record."""
+    how = "run the changed INSERT" if definition.kind == "INSERT" else "use CREATE OR REPLACE"
+    # An invalid record fails before any expression is evaluated, so no cast helps. Its error has its own remedy.
+    correction = "Add that condition" if SKIP_HINT in str(cause) else "Correct the query, for example with TRY_CAST"
+    return QueryError(
+        f"the query {definition.name!r} has stopped at {cause}\n{correction}, or set WITH (on_error = 'skip') or WITH "
+        f"(on_error = 'dead_letter'). To continue at that record, {how}"
+    )
+
+
 class Compiled:
     """A definition, bound to the columns of its topics."""
 
     def __init__(
-        self, store: Store, definition: Definition, types: Types, handles: Sequence[AnyTopic], **settings: Any
+        self,
+        store: Store,
+        definition: Definition,
+        types: Types,
+        handles: Sequence[AnyTopic],
+        idle: timedelta = IDLE,
+        **settings: Any,
     ) -> None:
         """`settings` are those of a missing target. Raises `QueryError`, `UnsupportedError` or `UnknownTopicError`."""
         if missing := set(definition.typed) - {topic.name for topic in handles}:
-            raise UnsupportedError(
-                f"the query {definition.name!r} was created with the serdes of {min(missing)!r}, and cannot decode "
-                "that topic without them: run it in Python, and pass the same handle in topics="
-            )
+            raise _missing_handle(definition, min(missing))
 
         database = connect()
         self.plan = plan = Interruptible(database)(
             lambda: Plan(database, store, definition.select, definition.parameters, definition.now, handles)
         )
+        for topic in plan.topics.values():
+            if topic.name in definition.upcast and not topic.has_upcast:
+                raise _missing_handle(definition, topic.name)
         self._store_catalog = Catalog(store)
 
         settings = {**plan.source.raw.settings, "cleanup_policy": "delete", **settings}
@@ -96,7 +129,7 @@ class Compiled:
 
         declared = {topic.name for topic in plan.topics.values() if self._store_catalog.is_declared(topic.raw)}
         known = {name: columns for name, columns in types.items() if name not in declared}
-        self.pipeline = Pipeline(database, plan, self.output, known)
+        self.pipeline = Pipeline(database, plan, self.output, known, idle)
 
     def target_columns(self) -> dict[str, str]:
         """Return the types with which the target's records are to be read, where JSON alone does not tell them."""
@@ -132,10 +165,26 @@ class QueryExecution:
 
     Attributes:
         counts: The `COUNTS` of this run.
+        tables: Whether the queries that fill the joined tables have caught up. Until then, no record is read.
     """
 
-    def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
-        """Raises `ProducerFencedError` if the definition is no longer current."""
+    def __init__(
+        self,
+        store: Store,
+        definition: Definition,
+        handles: Sequence[AnyTopic],
+        *,
+        idle: timedelta = IDLE,
+        is_finite: bool = False,
+        waits_for_tables: bool = True,
+    ) -> None:
+        """If the run `is_finite`, partitions are idle at once. Without `waits_for_tables`, their fillers have run.
+
+        Raises `ProducerFencedError` if the definition is no longer current.
+        """
+        self._idle = idle
+        self._is_finite = is_finite
+        self._waits_for_tables = waits_for_tables
         self._store = store
         self._definition = definition
         self._handles = handles
@@ -145,6 +194,7 @@ class QueryExecution:
         self._checkpoint: QueryCheckpoint | None = None
         """The checkpoint that was last loaded or committed."""
         self._state: RawTopic | None = None
+        self.tables = FillerWatch(store, (), definition.name)
 
     def __enter__(self) -> Self:
         try:
@@ -184,6 +234,8 @@ class QueryExecution:
         current = Catalog(store)
         if current.queries.get(definition.name.lower()) != definition:
             raise ProducerFencedError(f"the query {definition.name!r} was replaced or dropped")
+        if self._waits_for_tables:
+            self.tables = watch_tables(store, definition, current.queries.values())
 
         saved = catalog.read_latest(store, definition.state_topic)
         committed = committed_offsets(store, definition)
@@ -203,7 +255,7 @@ class QueryExecution:
         self._dead_letters = None
         if definition.dead_letter:
             self._dead_letters = store.topic(definition.dead_letter, create=False)
-        self._compiled = Compiled(store, definition, definition.types | checkpoint.types, self._handles)
+        self._compiled = Compiled(store, definition, definition.types | checkpoint.types, self._handles, self._idle)
         self._pipeline = pipeline = self._compiled.pipeline
 
         # The query keeps the column types of its own target up to date, unless a user has declared them.
@@ -218,8 +270,9 @@ class QueryExecution:
         pipeline.stream.may_have_missed_tombstone = checkpoint.may_have_missed_tombstone
         if pipeline.event_time is not None:
             pipeline.event_time.watermark_ms = checkpoint.watermark_ms
-            was_moved = positions != checkpoint.positions
-            pipeline.event_time.stream_times_ms = {} if was_moved else checkpoint.stream_times_ms
+            if positions == checkpoint.positions:  # Otherwise a user has moved the group.
+                pipeline.event_time.stream_times_ms = dict(checkpoint.stream_times_ms)
+                pipeline.event_time.idle = set(checkpoint.idle)
 
         # The target may still have the rows of an earlier query. Delete them on the first run.
         if definition.clears_target and not checkpoint.positions:
@@ -227,7 +280,7 @@ class QueryExecution:
             self._process([PipelineStep(self._compiled.output.retractions(keys, _no_identities))])
         if checkpoint.revision != definition.revision:
             self._process(pipeline.refresh(), is_atomic=True)
-        self._process(pipeline.steps(waits=False))
+        self._process(pipeline.steps(waits=False, is_finite=self._is_finite))
 
     def _positions(self, checkpoint: QueryCheckpoint, committed: Sequence[GroupPartition]) -> dict[int, int]:
         """Return where to continue. The group's offsets count, because a user can move them."""
@@ -292,7 +345,10 @@ class QueryExecution:
             OffsetOutOfRangeError: Records were removed unread.
             UnknownTopicError: A topic was deleted.
         """
-        return self._process(self._pipeline.steps())
+        if not self.tables():
+            clock.sleep(CHECK_SECONDS)
+            return self._process(self._pipeline.steps(waits=False, is_finite=self._is_finite))  # This updates the lag.
+        return self._process(self._pipeline.steps(is_finite=self._is_finite))
 
     def _process(self, steps: Iterable[PipelineStep], *, is_atomic: bool = False) -> bool:
         """Commit the steps. Unless `is_atomic`, those before a failing record are committed too."""
@@ -300,15 +356,13 @@ class QueryExecution:
         counts: Counter[str] = Counter()
         records: list[Any] = []
         letters: list[Any] = []
+        late: list[Chunk] = []
         letter_bytes = 0
         for step in steps:
             if step.error is not None and definition.on_error == "raise":
                 if step.records is not None and counts["read"] and not is_atomic:
-                    self._commit(records, letters, counts)
-                raise QueryError(
-                    f"the query {definition.name!r} has stopped at {step.error}\nCorrect the query, for example with "
-                    "TRY_CAST, or set WITH (on_error = 'skip') or WITH (on_error = 'dead_letter')"
-                )
+                    self._commit(records, letters, late, counts)
+                raise _stopped(definition, step.error)
 
             if step.error is not None:
                 if not self.counts["failed"] and not counts["failed"]:
@@ -317,23 +371,28 @@ class QueryExecution:
                 new_letters = self._letters(step.records, step.error)
                 size = sum(LETTER_OVERHEAD + len(msgspec.msgpack.encode(letter)) for letter in new_letters)
                 if new_letters and letters and letter_bytes + size > MAX_LETTER_BYTES and not is_atomic:
-                    self._commit(records, letters, counts)  # the failing record has changed no state or position yet
+                    self._commit(
+                        records, letters, late, counts
+                    )  # the failing record has changed no state or position yet
                     records = []
                     letters = []
+                    late = []
                     counts = Counter()
                     letter_bytes = 0
                 letters += new_letters
                 letter_bytes += size
 
             records += step.changes
+            if step.late is not None:
+                late.append(step.late)
             counts.update(
                 read=0 if step.records is None else len(step.records.partitions),
                 written=len(step.changes),
-                late=step.late,
+                late=0 if step.late is None else len(step.late.partitions),
                 failed=0 if step.error is None else 1,
                 invalid=step.invalid,
             )
-        return self._commit(records, letters, counts)
+        return self._commit(records, letters, late, counts)
 
     def _letters(self, chunk: Chunk | None, error: QueryError) -> list[Any]:
         """Return the dead letter for a record, if the query has a topic for them."""
@@ -345,7 +404,9 @@ class QueryExecution:
         added = letter_headers(source, offset, self._definition.group_id, 1, message)
         return [(value, key, [*headers, *added], chunk.partitions[0])]
 
-    def _commit(self, records: Sequence[Any], letters: Sequence[Any], counts: Counter[str]) -> bool:
+    def _commit(
+        self, records: Sequence[Any], letters: Sequence[Any], late: Sequence[Chunk], counts: Counter[str]
+    ) -> bool:
         """Atomically commit records with the state and the positions, unless nothing has changed."""
         assert self._checkpoint is not None
         assert self._state is not None
@@ -369,13 +430,18 @@ class QueryExecution:
         if event_time is not None:
             checkpoint.stream_times_ms = dict(event_time.stream_times_ms)
             checkpoint.watermark_ms = event_time.watermark_ms
+            checkpoint.idle = sorted(event_time.idle)
         if checkpoint == self._checkpoint and not records:
             return False
 
         changes = pipeline.state.take_changes() | {CHECKPOINT: msgspec.json.encode(checkpoint)}
         columns = None if self._columns is None else self._compiled.target_columns()
+        late_topic = open_late_topic(self._store, definition.late_name, [source]) if late else None
         with self._claim.transaction() as transaction:
             _send(transaction, self._target, records)
+            if late_topic is not None:
+                for chunk in late:
+                    send_late(transaction, late_topic, source.name, definition.group_id, chunk)
             if self._dead_letters:
                 _send_letters(transaction, self._dead_letters, letters)
             if columns is not None and columns != self._columns:
@@ -386,6 +452,9 @@ class QueryExecution:
             transaction.send_offsets(offsets, GroupMetadata(definition.group_id))
             _ = source.partition_count  # raises if the name in the offsets now belongs to another topic
 
+        if late_topic is not None and not self.counts["late"]:
+            message = "the query %r has copied late records to topic %r (SHOW QUERIES counts them as 'late')"
+            log.warning(message, definition.name, late_topic.name)
         self._checkpoint = checkpoint
         self._columns = columns
         self.counts += counts
@@ -420,7 +489,12 @@ def _send_letters(transaction: Transaction, topic: RawTopic, letters: Sequence[A
 
 
 class Insertion:
-    """The result of INSERT INTO: iterating over it runs the query, and its rows are the progress."""
+    """The result of INSERT INTO: iterating over it runs the query, and its rows are the progress.
+
+    Attributes:
+        purpose: The command line sets this if it stops iterating at a lag of 0: "once" if the run ends there, and
+            "handover" if a runner continues it.
+    """
 
     is_endless = True
     may_retract = False
@@ -432,16 +506,21 @@ class Insertion:
         self._store = store
         self._definition = definition
         self._handles = handles
+        self.purpose: Literal["follow", "once", "handover"] = "follow"
 
     def rows(self) -> Iterator[tuple[int, ...]]:
         """Yield the progress of this run, at its start and after each commit."""
-        with QueryExecution(self._store, self._definition, self._handles) as execution:
+        is_finite = self.purpose == "once"
+        with QueryExecution(self._store, self._definition, self._handles, is_finite=is_finite) as execution:
             while True:
                 progress = execution.counts.copy()
                 progress["lag"] = execution.lag
                 yield tuple(progress[name] for name in PROGRESS_COLUMNS)
                 while not execution.step():
-                    pass
+                    if self.purpose == "handover" and not execution.tables():
+                        return  # The runner starts the queries that this one waits for.
+                    if is_finite and execution.tables.stall is not None:
+                        raise KafkaTimeoutError(execution.tables.stall)
 
     def table(self, table_format: str) -> NoReturn:
         """Raise `UnsupportedError`, because the result is unbounded."""

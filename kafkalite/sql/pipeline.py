@@ -13,6 +13,7 @@ found.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from datetime import timedelta
 from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeVar
@@ -29,6 +30,8 @@ from kafkalite.runtime.log import log as get_logger
 from kafkalite.sql.aggregation import AggregateGroup, Aggregation
 from kafkalite.sql.columns import check, explain, usage
 from kafkalite.sql.database import Interruptible
+from kafkalite.sql.event_time import IDLE, EventTime
+from kafkalite.sql.fillers import watch_fillers
 from kafkalite.sql.inputs import RECORD_ID, Input, JoinedTable, record_name
 from kafkalite.sql.ksql import PSEUDOCOLUMNS
 from kafkalite.sql.output import Output, RecordOutput, Rows
@@ -38,7 +41,7 @@ from kafkalite.sql.stored import prune
 from kafkalite.sql.stream import TopicStream
 from kafkalite.sql.syntax import Node, expression, parse, qualified, replace, text_of, walk
 from kafkalite.sql.table import SKIP_HINT, Condition, TopicTable
-from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, EventTime
+from kafkalite.sql.window import START_COLUMN, TIME_COLUMN, Observation
 
 T = TypeVar("T")
 
@@ -55,7 +58,8 @@ class PipelineStep(NamedTuple):
 
     changes: Sequence[Any] = ()
     records: Chunk | None = None
-    late: int = 0
+    late: Chunk | None = None
+    """The records that were late for a window, if there are any."""
     invalid: int = 0
     """The number of invalid records that were read with nulls, because the query names `_error`."""
     error: QueryError | None = None
@@ -80,7 +84,9 @@ class Pipeline:
         lag: The number of unread offsets after the last call of `steps`.
     """
 
-    def __init__(self, database: duckdb.DuckDBPyConnection, plan: Plan, output: Output, types: Types) -> None:
+    def __init__(
+        self, database: duckdb.DuckDBPyConnection, plan: Plan, output: Output, types: Types, idle: timedelta = IDLE
+    ) -> None:
         """`types` are those of an earlier run. Raises `QueryError` or `UnsupportedError`."""
         self._database = database
         self._plan = plan
@@ -88,7 +94,10 @@ class Pipeline:
         self._interruptible = Interruptible(database)
         self.stream = TopicStream(plan.source)
         self.state = QueryState()
-        self.event_time = None if plan.window is None else EventTime(plan.window)
+        self.event_time: EventTime[int] | None = None
+        if plan.window is not None:
+            source = plan.source
+            self.event_time = EventTime(idle, lambda _: watch_fillers(source.store, source.name), lambda _: source.name)
         self.columns: tuple[str, ...] = ()
         self.aggregation: Aggregation | None = None
         self.lag = 0
@@ -118,7 +127,7 @@ class Pipeline:
         self._tombstone_query = ""
         """The SQL that selects the tombstones to copy. It is empty if none are copied."""
         self._has_warned = False
-        """Whether a timestamp far in the future was logged."""
+        """Whether a timestamp ahead of the clock was logged."""
         self._has_results = False
         """Whether this run or an earlier one has processed records."""
         self._interruptible(self._prepare)
@@ -318,10 +327,11 @@ class Pipeline:
 
     # Processing
 
-    def steps(self, *, waits: bool = True) -> Iterator[PipelineStep]:
+    def steps(self, *, waits: bool = True, is_finite: bool = False) -> Iterator[PipelineStep]:
         """Process the next chunk if one arrives soon and `waits` is true, and close the windows that are due.
 
-        The positions move past the records of a step when the caller asks for the next step.
+        The positions move past the records of a step when the caller asks for the next step. If the run `is_finite`,
+        a partition without unread records is idle at once.
 
         Raises:
             QueryError: The query cannot continue, whichever record comes next.
@@ -351,7 +361,7 @@ class Pipeline:
 
         aggregation = self.aggregation
         if self.event_time is not None:
-            self.event_time.advance(lags)
+            self.event_time.advance(self.stream.positions, lags, is_finite=is_finite)
             yield from self._close_windows(self.event_time.watermark_ms)
         elif (chunk is not None or not lags) and aggregation is not None and not aggregation.width and self._query:
             group_id = aggregation.id_of([])
@@ -437,7 +447,9 @@ class Pipeline:
             current = chunk
         else:
             current = chunk.without_tombstones()
-        observed = None if self.event_time is None else self.event_time.observe(current)
+        observed = None
+        if self.event_time is not None and self._plan.window is not None:
+            observed = Observation(self.event_time, self._plan.window, current)
 
         types = self._source.layout.types()
         table, invalid = self._source.decode(current)
@@ -461,14 +473,18 @@ class Pipeline:
         else:
             changes = self._stream_changes(chunk, table, live)
 
-        if self.event_time is not None and observed is not None:
-            self.event_time.stream_times_ms = observed.stream_times_ms
+        late = None
+        if observed is not None:
+            observed.apply()
+            late = current.pick(observed.late) if observed.late else None
             if observed.future and not self._has_warned:
                 self._has_warned = True
                 name = record_name(source.name, current, observed.future[0])
-                log.warning("%s is far in the future: it counts in its window, but closes no other window", name)
+                log.warning(
+                    "%s is over a minute in the future: it counts in its window, but closes no other window", name
+                )
         self._has_results = True
-        return PipelineStep(changes, chunk, observed.late if observed else 0, len(invalid))
+        return PipelineStep(changes, chunk, late, len(invalid))
 
     def _stream_changes(self, chunk: Chunk, table: pa.Table, live: list[bool] | None) -> list[Any]:
         """Return the changes of a query over a stream and without groups, in the order of their records.

@@ -203,10 +203,20 @@ class Plan:
 
     def is_same(self, other: "Plan", *ignored: str) -> bool:
         """Return whether two queries differ at most in spacing, comments, case, and the `ignored` keys of the tree."""
+        return _identity(self, self.node, ignored) == _identity(other, other.node, ignored)
+
+    def is_corrected_by(self, other: "Plan") -> bool:
+        """Return whether another query has the same result for all records that this one can process.
+
+        It may have TRY_CAST in place of CAST. It may add `_error IS NULL` to WHERE, unless this one reads `_error`.
+        """
+        reads_error = "_error" in map(str.lower, self.words)
 
         def identity(plan: Plan) -> object:
-            topics = [(alias.lower(), topic.name) for alias, topic in plan.topics.items()]
-            return normalized(plan.node, *ignored), plan.aliases, topics, plan.select._replace(text="")
+            conditions = conjuncts(plan.node["where_clause"])
+            if not reads_error:
+                conditions = [part for part in conditions if not _skips_invalid(part)]
+            return _identity(plan, plan.node | {"where_clause": conditions}, ["try_cast"])
 
         return identity(self) == identity(other)
 
@@ -368,6 +378,19 @@ def _clock_type(part: Node) -> str | None:
     if column in CLOCK_KEYWORDS:
         return CLOCKS[column]
     return CLOCKS.get(part.get("function_name", ""))
+
+
+def _identity(plan: Plan, node: Node, ignored: Sequence[str]) -> object:
+    """Return a value that is equal for equal queries. `node` stands for the plan's syntax tree."""
+    topics = [(alias.lower(), topic.name) for alias, topic in plan.topics.items()]
+    return normalized(node, *ignored), plan.aliases, topics, plan.select._replace(text="")
+
+
+def _skips_invalid(condition: Node) -> bool:
+    """Return whether a condition is `_error IS NULL`."""
+    if condition["type"] != "OPERATOR_IS_NULL":
+        return False
+    return bool(condition["children"][0].get("column_names", [""])[-1].lower() == "_error")
 
 
 def _tables(source: Node) -> list[Node]:

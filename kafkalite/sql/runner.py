@@ -2,8 +2,9 @@
 
 import threading
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from datetime import timedelta
 from typing import Final, Literal, Self
 
 from kafkalite import KafkaliteError, Store
@@ -12,6 +13,7 @@ from kafkalite.formats.tables.declared import TOPIC
 from kafkalite.runtime.log import ERROR, Outage
 from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
 from kafkalite.sql.commands import lag_of
+from kafkalite.sql.event_time import IDLE
 from kafkalite.sql.persistent import QueryExecution
 from kafkalite.sql.pipeline import log
 from kafkalite.sql.topics import AnyTopic
@@ -35,9 +37,18 @@ class QueryRunner:
     Args:
         store: A writable store, on any backend. It must stay open while the runner runs.
         topics: Handles whose serdes the queries need, as passed to `Store.sql` when they were created.
+        idle: How long a partition must have had no record before windows stop waiting for it.
+
+    Raises:
+        ConfigError: `idle` is not a `timedelta`, or is negative.
     """
 
-    def __init__(self, store: Store, *, topics: Sequence[AnyTopic] = ()) -> None:
+    def __init__(self, store: Store, *, topics: Sequence[AnyTopic] = (), idle: timedelta = IDLE) -> None:
+        if not isinstance(idle, timedelta) or idle < timedelta(0):
+            raise ConfigError(f"idle={idle!r} is not valid: pass a timedelta that is not negative")
+        self._idle = idle
+        self._late_count = 0
+        self._late_count_lock = threading.Lock()
         self._store = store
         self._handles = topics
         self._is_stopped = False
@@ -60,6 +71,7 @@ class QueryRunner:
 
         Args:
             until: With "end", return when every query has caught up, including those that read another's results.
+                A partition without unread records is then idle at once.
 
         Raises:
             KafkaliteError: The error of a query that failed, typically a `QueryError` that names a record. With
@@ -75,6 +87,21 @@ class QueryRunner:
         else:
             self._catch_up()
 
+    @property
+    def late_count(self) -> int:
+        """How many late records this runner has copied to the topics `NAME.late`. Read it after the runner stops."""
+        return self._late_count
+
+    @contextmanager
+    def _execute(self, definition: Definition, **options: bool) -> Iterator[QueryExecution]:
+        """Take a query over for the block. `options` are those of `QueryExecution`."""
+        with QueryExecution(self._store, definition, self._handles, idle=self._idle, **options) as execution:
+            try:
+                yield execution
+            finally:
+                with self._late_count_lock:
+                    self._late_count += execution.counts["late"]
+
     def stop(self) -> None:
         """Make `run` return after the commits in progress. Any thread and a signal handler may call it."""
         self._is_stopped = True
@@ -82,13 +109,26 @@ class QueryRunner:
     def _catch_up(self) -> None:
         """Run the queries one after the other, each until it has no lag. Then raise the first error."""
         errors = []
+        incomplete: set[str] = set()  # the topics that lack records, because a query has failed
         for definition in _in_order(list(Catalog(self._store).queries.values())):
+            if self._is_stopped:
+                break
+            missing = incomplete.intersection(definition.sources)
+            if missing:
+                incomplete |= definition.outputs
+            if tables := missing.intersection(definition.sources[1:]):
+                message = "the query %r was not run: it joins %r, which is incomplete because another query has failed"
+                log.warning(message, definition.name, min(tables))
+                continue
+
             try:
-                with QueryExecution(self._store, definition, self._handles) as execution:
+                # The partitions of an incomplete source are not idle, so its windows wait for the missing records.
+                with self._execute(definition, is_finite=not missing, waits_for_tables=False) as execution:
                     log.info("running the query %r", definition.name)
                     while execution.lag and not self._is_stopped:
                         execution.step()
             except Exception as error:  # noqa: BLE001  (raised after the other queries have caught up)
+                incomplete |= definition.outputs
                 errors.append(error)
                 if len(errors) > 1:
                     log.error("the query %r has failed: %s", definition.name, error, exc_info=error)
@@ -134,7 +174,7 @@ class QueryRunner:
             outdated = [name for name, worker in workers.items() if queries.get(name) != worker.definition]
             _stop([workers.pop(name) for name in outdated])
             for name in queries.keys() - workers.keys():
-                workers[name] = _Worker(self._store, queries[name], self._handles)
+                workers[name] = _Worker(self._store, queries[name], self._execute)
             if not queries:
                 log.info("there are no persistent queries yet: waiting for CREATE STREAM … AS or CREATE TABLE … AS")
         return version
@@ -143,10 +183,15 @@ class QueryRunner:
 class _Worker:
     """A thread that runs one query, and starts it again after a failure."""
 
-    def __init__(self, store: Store, definition: Definition, handles: Sequence[AnyTopic]) -> None:
+    def __init__(
+        self,
+        store: Store,
+        definition: Definition,
+        execute: Callable[[Definition], AbstractContextManager[QueryExecution]],
+    ) -> None:
         self._store = store
         self.definition = definition
-        self._handles = handles
+        self._execute = execute
         self.error: Exception | None = None
         """The error that keeps the query from running, once a second attempt has confirmed it."""
         self.stopping = threading.Event()
@@ -177,7 +222,7 @@ class _Worker:
 
     def _run(self) -> None:
         """Take the query over, and process records until it is stopped or raises."""
-        with QueryExecution(self._store, self.definition, self._handles) as execution:
+        with self._execute(self.definition) as execution:
             if not self._failures:
                 log.info("running the query %r", self.definition.name)
             while not self.stopping.is_set():
@@ -216,7 +261,7 @@ def _in_order(queries: list[Definition]) -> list[Definition]:
     """Sort queries so that each comes after those that write to its topics, as far as joins allow."""
     ordered = []
     while queries:
-        written = {name for query in queries for name in (query.target, query.dead_letter)}
+        written = {name for query in queries for name in query.outputs}
         ready = [query for query in queries if written.isdisjoint(query.sources)]
         if not ready:  # The joins form a cycle, so only the topics that the queries follow count.
             ready = [query for query in queries if query.sources[0] not in written]

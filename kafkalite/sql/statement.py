@@ -1,7 +1,7 @@
 """Parses the statements that DuckDB does not know. Their syntax is ksqlDB's.
 
     query  =  SELECT … FROM topic [[LEFT] JOIN table ON …] [window] [WHERE …] [GROUP BY …] [HAVING …] EMIT CHANGES|FINAL
-    window =  WINDOW TUMBLING|HOPPING (SIZE n unit [, ADVANCE BY n unit] [, GRACE PERIOD n unit])
+    window =  WINDOW TUMBLING|HOPPING (SIZE n unit [, ADVANCE BY n unit], GRACE PERIOD n unit)
 
     query [LIMIT n]
     INSERT INTO topic [WITH (…)] query
@@ -25,7 +25,7 @@ from kafkalite.sql.window import DAY_MS, Window
 Parameters = Sequence[object] | Mapping[str, object]
 """The values for `?`, or for names such as `$item`."""
 
-OTHER_SYSTEMS: Final = "use Quix Streams (see `examples/stream_processing`) or Flink on a served store"
+OTHER_SYSTEMS: Final = "use kafkalite.streams (see `examples/stream_processing`)"
 UNITS_MS: Final = {"MILLISECOND": 1, "SECOND": 1000, "MINUTE": 60_000, "HOUR": 3_600_000, "DAY": DAY_MS}
 MAX_DURATION_MS: Final = 36_500 * DAY_MS
 MAX_OVERLAP: Final = 10_000
@@ -336,7 +336,7 @@ class _Parser:
         return int(text)
 
     def _window(self, *, is_final: bool) -> Window:
-        """Parse what follows WINDOW. The default grace period is a day, but EMIT FINAL must name one."""
+        """Parse what follows WINDOW. A stored query is not parsed again, so it keeps its grace period."""
         kind = self._expect("TUMBLING", "HOPPING", "SESSION")
         if kind == "SESSION":
             raise UnsupportedError(f"session windows are not supported: {OTHER_SYSTEMS}")
@@ -349,19 +349,20 @@ class _Parser:
         if self.accept(", RETENTION"):
             raise UnsupportedError("RETENTION is not supported: use WITH (retention_ms = …) for the target topic")
         has_grace = self.accept(", GRACE PERIOD")
-        grace_ms = self._duration_ms() if has_grace else DAY_MS
+        grace_ms = self._duration_ms() if has_grace else 0
         self._expect(")")
 
-        if is_final and not has_grace:
-            raise QueryError(
-                "EMIT FINAL needs a GRACE PERIOD, which says how long a window waits for records that arrive out of "
-                "order. Later ones are left out. Add one, as in WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 1 MINUTE). "
-                "A stored query that names none has GRACE PERIOD 0 SECONDS"
-            )
         if not 0 < advance_ms <= size_ms <= advance_ms * MAX_OVERLAP:
             raise QueryError(
                 f"a window of {size_ms} ms that advances by {advance_ms} ms is not valid: SIZE must be positive, and "
                 f"1 to {MAX_OVERLAP} times ADVANCE BY"
+            )
+        if not has_grace:
+            earlier_default = "0 SECONDS" if is_final else "1 DAY"
+            raise QueryError(
+                "a window needs a GRACE PERIOD, which says how long it waits for records that arrive out of order. "
+                "Later ones are left out. Add one, as in WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 1 MINUTE). A "
+                f"stored query that names none has GRACE PERIOD {earlier_default}"
             )
         return Window(size_ms, advance_ms, grace_ms)
 

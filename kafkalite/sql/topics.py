@@ -33,7 +33,7 @@ class SourceTopic:
     def __init__(self, store: Store, name: str, handles: Sequence[AnyTopic]) -> None:
         self.name = name
         self.raw: RawTopic = store.topic(name, create=False)
-        self._store = store
+        self.store = store
         self._typed: AnyTopic = next((topic for topic in handles if topic.name == name), self.raw)
         settings = self._typed.settings  # raises if the caller's handle is for a deleted topic
         self.is_compacted: bool = "compact" in settings["cleanup_policy"]
@@ -49,13 +49,18 @@ class SourceTopic:
     @property
     def needs_handle(self) -> bool:
         """Whether the records cannot be decoded without the caller's serdes. `Layout.types` has the key's format."""
-        key_format = Loader(self._typed.key_serde, Schemas(self._store)).format
-        value_format = Loader(self._typed.value_serde, Schemas(self._store)).format
-        if key_format == "custom":
+        key_format = Loader(self._typed.key_serde, Schemas(self.store)).format
+        value_format = Loader(self._typed.value_serde, Schemas(self.store)).format
+        if key_format == "custom" or self.has_upcast:
             return True
         if self.value_format != recorded.RAW and self.value_format == recorded.format_of(self._typed.value_serde):
             return False
         return value_format not in ("bytes", "json")
+
+    @property
+    def has_upcast(self) -> bool:
+        """Whether the caller's handle converts old values."""
+        return Loader(self._typed.value_serde, Schemas(self.store)).upcast is not None
 
     def check_lookup(self) -> None:
         """Raise `TopicSettingsError` if the caller's handle has another key format than the topic."""
@@ -71,7 +76,7 @@ class SourceTopic:
         # A stored query keeps the key's format in `known`, because its state depends on it.
         formats = (recorded.RAW if known else self.key_format, self.value_format)
         serdes = table_serdes(self._typed.key_serde, self._typed.value_serde, formats, self._declaration)
-        return Layout(self._store, self.name, serdes, self._declaration, words, known)
+        return Layout(self.store, self.name, serdes, self._declaration, words, known)
 
     def layout(self, words: Collection[str], known: Mapping[str, str] | None = None) -> Layout:
         """Infer the columns for a query with these words. `known`, from `Layout.types`, replaces the inference."""

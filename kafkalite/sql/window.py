@@ -1,23 +1,18 @@
-"""Tumbling and hopping windows, and the event time that closes them.
+"""Tumbling and hopping windows, and what a chunk means for them. `event_time` has the rule that closes them.
 
-The watermark waits only for partitions with unread records. So a backlog may be read in any order of
-partitions, and an idle partition delays nothing. A window closes when the watermark reaches its end plus the grace
-period.
-
-A record is late for a window if the watermark or the stream time of its own partition has reached that point. The
-second condition makes the result for one partition independent of how its records are divided into chunks.
+A record's lateness depends on the stream time of its own partition when it is read. That makes the result independent
+of how the records are divided into chunks.
 """
 
-import time
-from collections.abc import Collection
+from collections import defaultdict
 from typing import Final, NamedTuple
 
 from kafkalite.formats.tables.chunk import Chunk
+from kafkalite.sql.event_time import EventTime, latest_plausible_ms
 
 DAY_MS: Final = 86_400_000
 ORIGIN_MS: Final = 946_857_600_000
 """Windows are aligned to Monday, 2000-01-03, as those of DuckDB's `time_bucket` are."""
-NO_TIME: Final = -(2**62)
 START_COLUMN: Final = "#window"
 """The start of a row's window, in milliseconds since the Unix epoch."""
 TIME_COLUMN: Final = "#time"
@@ -64,57 +59,42 @@ class Window(NamedTuple):
         return before_ms - (before_ms - ORIGIN_MS) % self.advance_ms + self.advance_ms
 
 
-class Observation(NamedTuple):
-    """The effect of a chunk on event time."""
+class Observation:
+    """The effect of a chunk on event time. It takes place only with `apply`, because the chunk may still fail.
 
-    times_ms: list[int]
-    """The event time at which each record was read."""
-    stream_times_ms: dict[int, int]
-    late: int
-    """The number of records that are late for at least one of their windows."""
-    future: list[int]
-    """The indexes of the records that are too far ahead of the clock to advance the stream time."""
+    Attributes:
+        times_ms: The event time at which each record was read.
+        late: The indexes of the records that are late for at least one of their windows.
+        future: The indexes of the records that are too far ahead of the clock to advance the stream time.
+    """
 
+    def __init__(self, event_time: EventTime[int], window: Window, chunk: Chunk) -> None:
+        self._event_time = event_time
+        self._limit_ms = limit_ms = latest_plausible_ms()
+        timestamps_ms = chunk.columns.timestamps_ms
+        self._timestamps_ms: defaultdict[int, list[int]] = defaultdict(list)
+        """By partition."""
+        for partition, timestamp_ms in zip(chunk.partitions, timestamps_ms, strict=True):
+            self._timestamps_ms[partition].append(timestamp_ms)
 
-class EventTime:
-    """The stream times and the watermark of a query."""
+        stream_times_ms = {
+            partition: iter(event_time.times_of(partition, part, limit_ms))
+            for partition, part in self._timestamps_ms.items()
+        }
+        watermark_ms = event_time.watermark_ms
+        self.times_ms = [max(next(stream_times_ms[partition]), watermark_ms) for partition in chunk.partitions]
 
-    def __init__(self, window: Window) -> None:
-        self._window = window
-        self.stream_times_ms: dict[int, int] = {}
-        self.watermark_ms = NO_TIME
+        # The first test is cheap, and spares most records the two calls of the second.
+        grace_ms = window.grace_ms
+        self.late = [
+            index
+            for index, (timestamp_ms, time_ms) in enumerate(zip(timestamps_ms, self.times_ms, strict=True))
+            if time_ms - grace_ms > timestamp_ms
+            and window.closing_time_ms(window.first_start_ms(timestamp_ms)) <= time_ms
+        ]
+        self.future = [index for index, timestamp_ms in enumerate(timestamps_ms) if timestamp_ms > limit_ms]
 
-    def observe(self, chunk: Chunk) -> Observation:
-        """Return the effect of a chunk, without applying it.
-
-        One record with a wrong clock would close all windows, and make all later records late. A record that is more
-        than a day, a window and a grace period ahead therefore counts in its window, but advances nothing.
-        """
-        window = self._window
-        watermark_ms = self.watermark_ms
-        stream_times_ms = dict(self.stream_times_ms)
-        limit_ms = window.closing_time_ms(time.time_ns() // 1_000_000) + DAY_MS
-
-        times_ms: list[int] = []
-        late = 0
-        future = []
-        for partition, timestamp_ms in zip(chunk.partitions, chunk.columns.timestamps_ms, strict=True):
-            time_ms = stream_times_ms.get(partition, NO_TIME)
-            if timestamp_ms > limit_ms:
-                future.append(len(times_ms))
-            elif timestamp_ms > time_ms:
-                time_ms = stream_times_ms[partition] = timestamp_ms
-            time_ms = max(time_ms, watermark_ms)
-            is_past_grace = time_ms - window.grace_ms > timestamp_ms  # This cheap test spares most records two calls.
-            if is_past_grace and window.closing_time_ms(window.first_start_ms(timestamp_ms)) <= time_ms:
-                late += 1
-            times_ms.append(time_ms)
-        return Observation(times_ms, stream_times_ms, late, future)
-
-    def advance(self, lagging: Collection[int]) -> None:
-        """Advance the watermark, given the partitions that have unread records."""
-        if lagging:
-            time_ms = min(self.stream_times_ms.get(partition, NO_TIME) for partition in lagging)
-        else:
-            time_ms = max(self.stream_times_ms.values(), default=NO_TIME)
-        self.watermark_ms = max(self.watermark_ms, time_ms)
+    def apply(self) -> None:
+        """Count the chunk's records as read."""
+        for partition, timestamps_ms in self._timestamps_ms.items():
+            self._event_time.observe(partition, timestamps_ms, self._limit_ms)

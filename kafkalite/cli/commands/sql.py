@@ -174,7 +174,7 @@ def _run_service(session: SqlSession, query: str | None, encoding: str | None) -
     runner_class = query_runner_class()
     if query is not None or _is_stdin_a_file():
         # An INSERT in the script stops once it has caught up, and the runner then continues it.
-        _run_script(replace(session, once=True), _script(query, encoding))
+        _run_script(replace(session, once=True, hands_over=True), _script(query, encoding))
 
     signals: list[int] = []
     with showing_log(), _exiting_if_stuck(signals), open_store(session.store, write=True) as opened:
@@ -195,12 +195,20 @@ def _run_service(session: SqlSession, query: str | None, encoding: str | None) -
                     runner.run(until="end")
                 except KafkaliteError:
                     session.execute("SHOW QUERIES")
+                    _print_late_count(runner.late_count)
                     raise
 
-    if signal.SIGINT in signals:
-        raise KeyboardInterrupt
-    if session.once:
+    is_interrupted = signal.SIGINT in signals
+    if session.once and not is_interrupted:
         session.execute("SHOW QUERIES")
+    _print_late_count(runner.late_count)
+    if is_interrupted:
+        raise KeyboardInterrupt
+
+
+def _print_late_count(count: int) -> None:
+    if count:
+        output.print_message(f"left out {output.plural(count, 'late record')}: see each query's topic NAME.late")
 
 
 def _is_stdin_a_file() -> bool:

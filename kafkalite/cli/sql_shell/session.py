@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from kafkalite import QueryResult, Row
 from kafkalite.cli import output
@@ -15,6 +15,9 @@ from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.options import connect, is_url, open_store
 from kafkalite.cli.sql_shell.result_output import Format, print_rows
 from kafkalite.cli.sql_shell.text import Export, first_keyword, is_declaration, is_write, parse_copy
+
+if TYPE_CHECKING:
+    from kafkalite.sql.persistent import Insertion
 
 MAX_CHARACTERS: Final = 2000
 """The limit for one value in a result whose number of rows is limited."""
@@ -39,6 +42,8 @@ class SqlSession:
     row_format: Format = "table"
     once: bool = False
     """Whether an INSERT stops when it has caught up."""
+    hands_over: bool = False
+    """Whether a runner continues such an INSERT."""
     raw: bool = False
     """Whether CSV files keep text that a spreadsheet would run as a formula."""
     is_streaming: bool = False
@@ -60,6 +65,9 @@ class SqlSession:
         with opened:
             result = opened.sql(statement)
             self.is_streaming = result.is_endless
+            if self.once and keyword == "INSERT":
+                insertion = cast("Insertion", result._source)  # noqa: SLF001  (only the command line stops an INSERT)
+                insertion.purpose = "handover" if self.hands_over else "once"
             try:
                 return self._print(result, keyword, None if result.is_endless else max_rows)
             finally:

@@ -575,13 +575,13 @@ def test_a_chart_has_one_series_per_group(site: Site) -> None:
 
 @on_sites("file-light")
 def test_the_default_plot_fits_the_result(site: Site) -> None:
-    window = "count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY) GROUP BY origin EMIT"
+    window = "count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY, GRACE PERIOD 1 DAY) GROUP BY origin EMIT"
     with site.open("#sql") as page:
         for query, legend in {
             f"SELECT origin, {window} CHANGES": "window_start EWR JFK LGA",
             f"SELECT origin, WINDOWSTART, {window} CHANGES": "WINDOWSTART EWR JFK LGA",
-            f"SELECT origin, {window.replace('1 DAY', '1 DAY, GRACE PERIOD 0 DAYS')} FINAL": "window_start EWR JFK LGA",
-            "SELECT count(*) AS n FROM flights WINDOW TUMBLING (SIZE 1 DAY) EMIT CHANGES": "window_start n",
+            f"SELECT origin, {window.replace('PERIOD 1 DAY', 'PERIOD 0 DAYS')} FINAL": "window_start EWR JFK LGA",
+            f"SELECT {window.replace('GROUP BY origin ', '')} CHANGES": "window_start n",
             "SELECT * FROM flights": "_timestamp distance",
             "SELECT 2013 AS year, day(_timestamp) AS day, count(*) AS n FROM flights GROUP BY ALL": "day n",
             "SELECT hour(_timestamp) AS hour, origin, avg(distance) AS a, count(*) AS n FROM flights GROUP BY ALL": (
@@ -593,7 +593,10 @@ def test_the_default_plot_fits_the_result(site: Site) -> None:
             expect(page.locator(".chart:visible .u-label")).to_have_text(legend.split(), ignore_case=True)
             site.check_layout(page)
 
-        run_query(page, f"SELECT origin, {window.replace('1 DAY', '1 HOUR, GRACE PERIOD 40 DAYS')} CHANGES")
+        run_query(
+            page,
+            f"SELECT origin, {window.replace('1 DAY, GRACE PERIOD 1 DAY', '1 HOUR, GRACE PERIOD 40 DAYS')} CHANGES",
+        )
         hours = sorted({(time, value["origin"]) for value, _, time in flights()})[-1000:]
         latest = Counter(utc_time(time).isoformat(" ") for time, _ in hours)
         until(lambda: Counter(page.locator(".result td:first-child").all_inner_texts()) == latest)

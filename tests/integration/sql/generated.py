@@ -274,7 +274,7 @@ def check_persistent(store: kafkalite.Store, seed: int) -> None:
 
     for rounds_left in reversed(range(4)):
         case.append(chance.randrange(14))
-        with QueryExecution(store, definition, ()) as run:
+        with QueryExecution(store, definition, (), is_finite=True) as run:
             for _ in range(chance.randrange(5) if rounds_left else 1000):
                 if run.lag:
                     run.step()
@@ -297,6 +297,9 @@ def check_transient(store: kafkalite.Store, seed: int) -> None:
     case = Case(store, seed, is_persistent=False)
     changes = store.sql(case.query.streaming())
     case.append(30)
+    # All records exist before the first is read, so the last windows need not wait for partitions to become idle.
+    if event_time := changes._source._pipeline.event_time:  # type: ignore[attr-defined]
+        event_time._idle_seconds = 0
     expected = case.expected()
     result: dict[Any, Any] = {}
     for number, row in enumerate(islice(changes, 10_000 if expected else 0)):

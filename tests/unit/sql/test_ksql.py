@@ -123,7 +123,10 @@ def test_the_clock_only_says_where_a_streaming_query_starts(store: kafkalite.Sto
         "SELECT n FROM events e WHERE n > 0 AND now() - INTERVAL 1 HOUR <= e._timestamp",
         "SELECT n FROM events WHERE _timestamp >= current_date",
         "SELECT count(*) FROM events WHERE _timestamp > now()",
-        "SELECT count(*) FROM events WINDOW TUMBLING (SIZE 1 HOUR) WHERE _timestamp > now() - INTERVAL 1 DAY",
+        (
+            "SELECT count(*) FROM events WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 1 DAY) "
+            "WHERE _timestamp > now() - INTERVAL 1 DAY"
+        ),
     ]
     check_each(rows, lambda select: store.sql(f"{select} EMIT CHANGES"))
 
@@ -224,7 +227,7 @@ def test_with_takes_topic_settings(store: kafkalite.Store) -> None:
         (f"CREATE TABLE t WITH (key_index = true) {count}", {"key_index": True, "cleanup_policy": "compact"}),
         ("CREATE TABLE t (n INT) WITH (min_cleanable_dirty_ratio = 0.25)", {"min_cleanable_dirty_ratio": 0.25}),
         (
-            f"CREATE TABLE t WITH (retention_ms = 5000) {count} WINDOW TUMBLING (SIZE 1 HOUR)",
+            f"CREATE TABLE t WITH (retention_ms = 5000) {count} WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 1 DAY)",
             {"retention_ms": 5000, "cleanup_policy": "compact,delete"},
         ),
     ]

@@ -16,9 +16,9 @@ pytest.importorskip("duckdb")
 
 from kafkalite.errors import ConfigError, QueryError, UnsupportedError
 from kafkalite.sql.catalog import Catalog, last_checkpoint, read_latest
+from kafkalite.sql.event_time import EventTime
 from kafkalite.sql.persistent import QueryExecution
 from kafkalite.sql.stream import TopicStream
-from kafkalite.sql.window import EventTime, Window
 from tests.kit.stalls import stalled_flushes
 from tests.unit.sql.kit import latest
 from tests.unit.sql.persistent_kit import HOURLY, MINUTE_MS, TOTALS, add, click, counts, run, values
@@ -306,7 +306,8 @@ def test_the_columns_of_a_window(store: kafkalite.Store) -> None:
     click(store, 90)
     rows = store.sql("""
         SELECT WINDOWSTART, WindowEnd, hour(window_end) AS hour, count(*)
-        FROM clicks WINDOW HOPPING (SIZE 1 HOUR, ADVANCE BY 1 HOUR) GROUP BY window_start EMIT CHANGES
+        FROM clicks WINDOW HOPPING (SIZE 1 HOUR, ADVANCE BY 1 HOUR, GRACE PERIOD 1 DAY)
+        GROUP BY window_start EMIT CHANGES
     """)
     assert dict(next(rows)) == {"WINDOWSTART": 3_600_000, "WindowEnd": 7_200_000, "hour": 2, "count_star()": 1}
 
@@ -339,10 +340,10 @@ def test_a_record_of_an_idle_partition_is_late_for_a_closed_window(store: kafkal
 
 
 def test_the_watermark_never_moves_back() -> None:
-    event_time = EventTime(Window(60, 60, 0))
+    event_time = EventTime[int]()
     event_time.stream_times_ms = {0: 500}
-    event_time.advance([])
-    event_time.advance([1])  # an idle partition has got a record
+    event_time.advance([0, 1], [], is_finite=True)
+    event_time.advance([0, 1], [1], is_finite=True)  # an idle partition has got a record
     assert event_time.watermark_ms == 500
 
 
@@ -387,11 +388,12 @@ def test_a_query_whose_commit_timed_out_continues_from_the_stored_checkpoint(
 
 
 @pytest.mark.parametrize("prefix", ["", "CREATE TABLE hourly AS", "INSERT INTO hourly"])
-def test_emit_final_needs_a_grace_period(store: kafkalite.Store, prefix: str) -> None:
+@pytest.mark.parametrize("emit", ["FINAL", "CHANGES"])
+def test_a_window_needs_a_grace_period(store: kafkalite.Store, prefix: str, emit: str) -> None:
     store.topic("clicks")
 
-    with pytest.raises(QueryError, match=r"EMIT FINAL.*GRACE PERIOD"):
-        store.sql(f"{prefix} SELECT count(*) AS n FROM clicks WINDOW TUMBLING (SIZE 1 HOUR) EMIT FINAL")
+    with pytest.raises(QueryError, match="GRACE PERIOD"):
+        store.sql(f"{prefix} SELECT count(*) AS n FROM clicks WINDOW TUMBLING (SIZE 1 HOUR) EMIT {emit}")
 
 
 def test_a_stored_query_without_a_grace_period_keeps_its_meaning(store: kafkalite.Store) -> None:

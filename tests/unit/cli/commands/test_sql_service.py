@@ -90,3 +90,57 @@ def test_a_malformed_record_fails_a_query_and_an_export(run: Run, path: Path, tm
     assert "offset 2" in query_result.stderr
     assert export_result.exit_code == 1
     assert not export.exists()
+
+
+COUNTS = "SELECT count(*) AS n FROM clicks WINDOW TUMBLING (SIZE 1 SECOND, GRACE PERIOD 0 SECONDS) EMIT FINAL"
+
+
+@pytest.fixture
+def clicks(path: Path) -> Path:
+    """A topic with a late record, and an empty partition."""
+    with kafkalite.connect(path) as store:
+        store.topic("clicks", partitions=2).append_many([b"{}"] * 3, timestamps_ms=[0, 5000, 1], partition=0)
+    return path
+
+
+@pytest.mark.real_time
+def test_the_last_line_counts_the_late_records(run: Run, clicks: Path) -> None:
+    result = run("sql", clicks, f"CREATE TABLE counts AS {COUNTS}", "--run", "--once")
+
+    assert "1 late record:" in result.stderr.splitlines()[-1]
+
+
+def test_an_insert_that_runs_once_does_not_wait_for_an_empty_partition(run: Run, clicks: Path) -> None:
+    run("sql", clicks, f"INSERT INTO counts {COUNTS}", "--once")
+
+    assert '"n":1' in run("consume", clicks, "counts").stdout
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_resend_refuses_late_records(run: Run, clicks: Path, options: tuple[str, ...]) -> None:
+    run("sql", clicks, f"INSERT INTO counts WITH (query_id = 'q') {COUNTS}", "--once")
+
+    result = run("resend", clicks, "q.late", *options)
+
+    assert result.exit_code != 0
+    assert "late record" in result.stderr
+
+
+JOIN_SCRIPT = """
+    CREATE TABLE totals AS SELECT item, sum(amount) AS total FROM orders GROUP BY item;
+    INSERT INTO shares SELECT total FROM orders JOIN totals ON orders.item = totals.item EMIT CHANGES;
+"""
+
+
+def test_an_insert_that_runs_once_fails_if_nobody_fills_its_table(run: Run, shop: Path) -> None:
+    result = run("sql", shop, JOIN_SCRIPT, "--once")
+
+    assert result.exit_code != 0
+    assert "'totals'" in result.stderr
+
+
+@pytest.mark.real_time
+def test_a_script_leaves_a_waiting_join_to_the_runner(run: Run, shop: Path) -> None:
+    run("sql", shop, JOIN_SCRIPT, "--run", "--once")
+
+    assert run("consume", shop, "shares").stdout == '{"total":1502}\n' * 2
