@@ -49,11 +49,13 @@ class FillerWatch:
         """Return whether all have caught up. Once they have, that stays so."""
         if self._pending and self._next_check.passed():
             self._check()
+            if self.stall is not None:
+                catalog.rarely.warning("%s", self.stall)
             self._next_check = Deadline(CHECK_SECONDS)
         return not self._pending
 
     def _check(self) -> None:
-        """Forget the queries that have caught up or were dropped, and log one that is stuck."""
+        """Forget the queries that have caught up or were dropped, and describe one that is stuck in `stall`."""
         current = Catalog(self._store).queries
         self.stall = None
         pending: list[Definition] = []
@@ -66,8 +68,6 @@ class FillerWatch:
                 pending.append(filler)
 
         self._pending = pending
-        if self.stall is not None:
-            catalog.rarely.warning("%s", self.stall)
 
     def _has_reached_goal(self, filler: Definition) -> bool:
         """Return whether a query has reached its goal, which the first call sets. If it is stuck, set `stall`."""

@@ -230,7 +230,7 @@ def test_an_aggregate_of_everything(store: kafkalite.Store) -> None:
         ("SELECT n FROM orders GROUP BY ROLLUP (n)", "GROUP BY"),
         ("SELECT * FROM orders GROUP BY ALL", "SELECT *"),
         ("SELECT a.n FROM stock a JOIN stock b ON a.n = b.n", "two tables"),
-        ("SELECT a.n FROM orders a JOIN orders b WITHIN 1 HOUR ON a.n = b.n", "Flink"),
+        ("SELECT a.n FROM orders a JOIN orders b WITHIN 1 HOUR ON a.n = b.n", "kafkalite.streams"),
         ("SELECT max(n) FROM stock", "max(n)"),
         ("SELECT unnest([n, n]) FROM stock", "unnest"),
         ("SELECT count(*) FROM stock WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD 1 DAY)", "time_bucket"),

@@ -216,9 +216,8 @@ def test_joins_in_a_cycle_do_not_wait_for_each_other(store: Store) -> None:
         store.topic(name, value=kafkalite.JSON).append({"n": 1}, key=b"k")
         store.sql(f"CREATE TABLE last_{name} (n BIGINT)")
     for name, other in ("ab", "ba"):
-        store.sql(
-            f"INSERT INTO last_{name} SELECT s._key, s.n FROM {name} s LEFT JOIN last_{other} t ON s.n = t.n EMIT CHANGES"
-        )
+        select = f"SELECT s._key, s.n FROM {name} s LEFT JOIN last_{other} t ON s.n = t.n"
+        store.sql(f"INSERT INTO last_{name} {select} EMIT CHANGES")
 
     with ExitStack() as stack:
         executions = [stack.enter_context(start(store, name)) for name in Catalog(store).queries]
