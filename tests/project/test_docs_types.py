@@ -32,10 +32,10 @@ untyped_calls_exclude = confluent_kafka
 follow_imports = silent
 
 # These have no type information, or the gate does not install them.
-[mypy-django.*,pandas.*,polars.*,pyarrow.*,quixstreams.*]
+[mypy-django.*,pandas.*,polars.*,pyarrow.*]
 ignore_missing_imports = True
 
-[mypy-page_docs_how_to_django_md.*,page_examples_stream_processing_README_md.*]
+[mypy-page_docs_how_to_django_md.*]
 disallow_subclassing_any = False
 disallow_untyped_decorators = False
 """
