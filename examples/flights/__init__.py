@@ -1,7 +1,7 @@
 """A demo that runs a month of real flights through one store, and verifies each result.
 
-`tour` runs the six chapters, each of which has its own module: `pipeline`, `events`, `jobs` (with `tasks`), `stream`,
-`summary` and `client`. They return plain results, and only `report` prints. `flights` reads the data.
+`tour` runs the seven chapters, each of which has its own module: `pipeline`, `events`, `jobs` (with `tasks`), `stream`,
+`summary`, `windows` and `client`. They return plain results, and only `report` prints. `flights` reads the data.
 
 The demo uses only the public API, as an application would.
 """

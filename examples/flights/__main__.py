@@ -38,7 +38,7 @@ def parse(arguments: list[str]) -> Options:
     """Parse the command line, and exit with status 2 if it is invalid."""
     parser = argparse.ArgumentParser(
         prog="python -m examples.flights",
-        description="Run real flights through a consumer group, events, tasks, a live stream, SQL and a Kafka client.",
+        description="Run real flights through a group, events, tasks, a live stream, SQL, windows and a Kafka client.",
     )
 
     parser.add_argument(

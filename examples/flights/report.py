@@ -26,6 +26,7 @@ from examples.flights.flights import Flights
 from examples.flights.jobs import WORKERS, Worked
 from examples.flights.pipeline import MEMBERS, PARTITIONS, Processed
 from examples.flights.summary import Summary, Tally
+from examples.flights.windows import Windowed
 
 CARRIERS: Final = {
     "9E": "Endeavor Air",
@@ -152,9 +153,19 @@ class Report:
         self._print_tallies("carrier".ljust(label_width), tallies)
         self._print(f"The query read {summary.count:,} events in {summary.seconds:.2f} s. Delay: the mean, in minutes.")
 
+    def windowed(self, result: Windowed) -> None:
+        """Print chapter 6: the days with the longest delays."""
+        self._print_heading(6, "Stream processing: a window for each day")
+        self._print(
+            f"A processor passed each complete day to DuckDB, and committed {len(result.days):,} results exactly once, "
+            f"in {result.seconds:.2f} s. The worst days:"
+        )
+        for day in sorted(result.days, key=lambda day: day.p95_delay, reverse=True)[:3]:
+            self._print(f"  {day.day}   {day.departures:>5,} departures, 95% within {day.p95_delay} minutes")
+
     def consumed(self, result: Consumed) -> None:
-        """Print chapter 6: what the Kafka client read."""
-        self._print_heading(6, "A Kafka client reads the same file")
+        """Print chapter 7: what the Kafka client read."""
+        self._print_heading(7, "A Kafka client reads the same file")
         self._print(
             f"The store was served at {result.address}. Confluent's unmodified consumer joined a group and read "
             f"{len(result.values):,} events in {result.seconds:.1f} s. The first:"

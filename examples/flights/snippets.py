@@ -60,6 +60,22 @@ with kafkalite.connect("$store") as store:
     print(*store.sql(query))
 ''')
 
+WINDOWS: Final = Template("""\
+from datetime import timedelta
+from kafkalite.streams import Processor
+
+def count(period):  # once for each complete day
+    flights = period.table(departures)  # for Polars or DuckDB
+    period.tx.send(counts, len(flights))
+
+with kafkalite.connect("$store") as store:
+    departures = store.topic("departures", value=Departed)
+    counts = store.topic("counts", value=int)
+    Processor(store, "count", [departures], count,
+              size=timedelta(days=1), grace=timedelta(hours=2)
+              ).run(until="final")
+""")
+
 CLIENT: Final = Template("""\
 from confluent_kafka import Consumer
 
@@ -73,5 +89,5 @@ with (kafkalite.connect("$store") as store,
     consumer.close()
 """)
 
-ALL: Final = (PIPELINE, EVENTS, TASKS, STREAM, SQL, CLIENT)
+ALL: Final = (PIPELINE, EVENTS, TASKS, STREAM, SQL, WINDOWS, CLIENT)
 """In the order of the demo."""

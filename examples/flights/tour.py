@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from time import perf_counter
 from typing import Final
@@ -24,6 +25,7 @@ from examples.flights.pipeline import origin_of, process
 from examples.flights.report import Report
 from examples.flights.stream import ANNOUNCED, departure_of, follow
 from examples.flights.summary import summarize
+from examples.flights.windows import departed, summarize_days
 from kafkalite.errors import ConfigError
 
 STORE_NAME: Final = "flights.klite"
@@ -55,6 +57,7 @@ def run(report: Report, options: Options) -> None:
             _work(report, path, flights.rows)
             _follow(report, store, flights.rows)
             _summarize(report, store, len(flights.rows))
+            _window(report, store, flights.rows)
             _consume(report, store, flights.rows)
 
         kept_path = path if options.store or options.keep else None
@@ -130,8 +133,21 @@ def _summarize(report: Report, store: kafkalite.Store, total: int) -> None:
     report.code(snippets.SQL)
 
 
+def _window(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
+    """Run chapter 6: a stream processor with a window for each day."""
+    flights = departed(rows)
+    with report.working("a processor is reading the departures"):
+        result = summarize_days(store, flights)
+    report.windowed(result)
+
+    expected = Counter(datetime.fromtimestamp(row.timestamp_ms / 1000, UTC).date() for row, _ in flights)
+    counts = [(day.day, day.departures) for day in result.days]
+    _verify(report, "each day has one result, and its count matches the file", counts == sorted(expected.items()))
+    report.code(snippets.WINDOWS)
+
+
 def _consume(report: Report, store: kafkalite.Store, rows: Sequence[Flight]) -> None:
-    """Run chapter 6: a Kafka client reads the events of chapter 2."""
+    """Run chapter 7: a Kafka client reads the events of chapter 2."""
     with report.working("a Kafka client is reading"):
         result = consume(store, len(rows))
     report.consumed(result)

@@ -67,7 +67,9 @@ def test_demo_shows_all_its_parts_and_leaves_nothing(temporary: Path) -> None:
         "5. SQL",
         "The query read 1,500 events",
         "UA United Air Lines",
-        "6. A Kafka client",
+        "6. Stream processing",
+        "ok  each day has one result",
+        "7. A Kafka client",
         "ok  the client's records match the file",
         "the store was removed",
     ):
