@@ -12,7 +12,7 @@ import contextlib
 import re
 import uuid
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,6 +29,7 @@ from kafkalite.metrics import StoreCollector
 from kafkalite.mirror import Mirror
 from kafkalite.registry import Registry
 from kafkalite.sql import QueryRunner
+from kafkalite.streams import Period, Processor
 from kafkalite.tasks import Tasks
 from tests.conftest import AUTHORIZER, SUPER_USERS
 from tests.integration.workers import pipeline_handlers, worker_handlers
@@ -278,6 +279,19 @@ def test_state_in_a_transaction(as_documented: Block, store: Store, orders: Orde
             latest = tx.get(orders, "alice")
 
         assert values_of([latest]) == ["cup"]
+
+
+@probe("Stream processing")
+def test_stream_processing(as_documented: Block, store: Store) -> None:
+    store.topic("clicks").append_table(pa.table({"at": [datetime(2024, 1, 1, tzinfo=UTC)] * 3}), timestamp="at")
+    counts = store.topic("counts", value=int)
+
+    def count(period: Period) -> None:
+        period.tx.send(counts, len(period.table("clicks")))
+
+    with as_documented():
+        Processor(store, "count", ["clicks"], count, size=timedelta(hours=1), grace=timedelta(0)).run(until="final")
+        assert [record.value for record in counts.read()] == [3]
 
 
 @probe("Consumer groups")
