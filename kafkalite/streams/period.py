@@ -59,7 +59,7 @@ class TopicColumns:
     def _convert(self, chunk: Chunk) -> tuple[pa.Table, dict[int, str]]:
         layout = self.layout()
         batches = []
-        problems = {}
+        problems: dict[int, str] = {}
         for start in range(0, len(chunk.partitions), CHUNK_RECORDS):
             part = chunk.slice(start, start + CHUNK_RECORDS)
             with self._store.autocommit():  # A record may need its registered schema.
