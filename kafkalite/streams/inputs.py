@@ -6,6 +6,7 @@ holds the records of open periods again, except those that the checkpoint lists 
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from kafkalite import Store, Topic, TopicPartition
@@ -75,7 +76,9 @@ class Inputs:
         self._first_start_ms = NO_TIME if saved.first_start_ms is None else saved.first_start_ms
         self._partitions: dict[TopicPartition, _Partition] = {}
         self.late: list[tuple[str, Chunk]] = []
-        self.event_time = EventTime[TopicPartition](schedule.idle, lambda key: watch_fillers(store, key.topic))
+        self.event_time = EventTime[TopicPartition](
+            schedule.idle, lambda key: watch_fillers(store, key.topic), topic_of=attrgetter("topic")
+        )
 
         for position in saved.positions:
             self._restore(position, NO_TIME if saved.next_start_ms is None else saved.next_start_ms)
