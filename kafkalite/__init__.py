@@ -36,6 +36,7 @@ The add-ons. Apart from `Store.sql`, the other two parts never import them:
 
     tasks/           background tasks
     sql/             SQL over topics
+    streams/         stream processing by event time
     registry/        the schema registry
     mirror/          copies topics between stores and clusters
     backup/          continuous backup to object storage

@@ -35,8 +35,8 @@ class Stats:
         flushes: The number of successful flushes.
         flush_seconds: The total time spent flushing, in seconds.
         is_cleaning: Whether a process is cleaning the store.
-        backup_lag_seconds: How far the continuous backup is behind, at most: 0 if it has every commit, and None if the
-            store has no such backup. Until an upload has succeeded, it is the time since the backup was first started.
+        backup_lag_seconds: How many seconds the continuous backup is behind, at most: 0 if it has every commit, and
+            None without such a backup. Until an upload has succeeded, it counts from the backup's first start.
         backup_lag_bytes: Upper bound of the journal bytes that it lacks.
         disk_free_bytes: The space that is available on the store's file system. In a replicated store, the leader's.
         disk_size_bytes: The size of that file system.

@@ -1,6 +1,6 @@
 """The asyncio sends that cannot join a batch in the event loop.
 
-Nearly every send joins its batch at once. One is *late* if it first needs a request for its topic's metadata, or the
+Nearly every send joins its batch at once. One is late if it first needs a request for its topic's metadata, or the
 commit of its task's sends through another producer. A thread then repeats it, as for any call that would wait. The
 producer's next sends are late too until that is done, which keeps their order.
 """

@@ -368,6 +368,11 @@ class QueryResult(Iterator[Row]):
             raise UnsupportedError(f"{method}() needs {package}: pip install {package}") from error
 
 
+def source_of(result: QueryResult) -> RowSource:
+    """Return the prepared query of a result. The command line tells an INSERT how it will be stopped."""
+    return result._source
+
+
 def _named_rows(source: RowSource) -> Iterator[Row]:
     """Run the query, and yield its rows as `Row` objects."""
     rows = source.rows()

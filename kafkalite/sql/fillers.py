@@ -1,7 +1,7 @@
 """Whether the persistent queries that fill a topic have caught up. Until then, its silence means nothing.
 
-A topic's *fillers* are the persistent queries that write to it. In a chain they are watched in order: a filler's goal
-is the end that its source has once the fillers of that source have reached theirs.
+A topic's *filling queries*, here fillers, are the persistent queries that write to it. In a chain they are watched in
+order: a filler's goal is the end that its source has once the fillers of that source have reached theirs.
 
 A filler that has failed, or that nobody runs, is waited for too, because its records are still to come. That wait is
 logged, and dropping the filler ends it.

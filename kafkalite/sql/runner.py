@@ -10,6 +10,7 @@ from typing import Final, Literal, Self
 from kafkalite import KafkaliteError, Store
 from kafkalite.errors import ClosedError, ConfigError, ProducerFencedError, UnknownTopicError
 from kafkalite.formats.tables.declared import TOPIC
+from kafkalite.runtime import mutex
 from kafkalite.runtime.log import ERROR, Outage
 from kafkalite.sql.catalog import Catalog, Definition, last_checkpoint
 from kafkalite.sql.commands import lag_of
@@ -48,7 +49,7 @@ class QueryRunner:
             raise ConfigError(f"idle={idle!r} is not valid: pass a timedelta that is not negative")
         self._idle = idle
         self._late_count = 0
-        self._late_count_lock = threading.Lock()
+        self._late_count_lock = mutex.Lock()
         self._store = store
         self._handles = topics
         self._is_stopped = False

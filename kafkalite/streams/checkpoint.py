@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from kafkalite import Store, Topic, Transaction
 from kafkalite.errors import ConfigError
+from kafkalite.runtime import interrupts
 from kafkalite.sql import catalog
 from kafkalite.sql.event_time import NO_TIME
 
@@ -74,6 +75,7 @@ class SavedProgress:
                     data = b"".join(records[_key_of(table_name, number)] for number in range(count))
                     self.state[table_name] = pa.ipc.open_stream(data).read_all()
         except (msgspec.MsgspecError, KeyError, pa.ArrowException, OSError) as error:
+            interrupts.reraise()
             self.damage = ConfigError(
                 f"the state of processor {name!r} in topic {self._topic.name!r} cannot be read ({error!r:.200}): "
                 "restore that topic, or start over with reset()"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from kafkalite import QueryResult, Row
+from kafkalite.api.query_result import source_of
 from kafkalite.cli import output
 from kafkalite.cli.app import CommandFailedError
 from kafkalite.cli.options import connect, is_url, open_store
@@ -66,7 +67,7 @@ class SqlSession:
             result = opened.sql(statement)
             self.is_streaming = result.is_endless
             if self.once and keyword == "INSERT":
-                insertion = cast("Insertion", result._source)  # noqa: SLF001  (only the command line stops an INSERT)
+                insertion = cast("Insertion", source_of(result))
                 insertion.purpose = "handover" if self.hands_over else "once"
             try:
                 return self._print(result, keyword, None if result.is_endless else max_rows)

@@ -101,7 +101,7 @@ def test_a_column_that_append_table_adds_appears_during_a_run(store):
 def test_the_table_of_another_topic_is_refused(meter):
     meter.add(0)
 
-    with pytest.raises(ConfigError, match=r"not read by this processor.*\['readings'\]"):
+    with pytest.raises(ConfigError, match=r"'minutes'.*\['readings'\]"):
         meter.processor(lambda period: period.table(meter.minutes)).run(until="final")
 
 
