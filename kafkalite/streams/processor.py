@@ -41,9 +41,9 @@ class Processor:
             After a crash or a conflict, it is called again for those that were not committed.
         size: The length of a period, in whole milliseconds (Kafka Streams' `TimeWindows`).
         grace: How far the timestamps within one partition may be out of order.
-        start: An aware datetime in the first period. Earlier records are skipped, and do not count as late. By default,
-            it is the time of the earliest record. Once a period is committed, this can only skip a run of more than
-            10,000 empty ones.
+        start: An aware datetime in the first period. Earlier records are skipped, also in later runs, and do not count
+            as late. By default, it is the time of the earliest record. Once a period is committed, this can only skip a
+            run of more than 10,000 empty ones.
         max_periods: How many periods one call may cover. More make a backlog faster, but the handler must then group by
             time itself.
         idle: How long a partition must be without a record before periods close without waiting for it.

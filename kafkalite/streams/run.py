@@ -4,6 +4,7 @@ All of those are committed before the next round reads. So a record's period has
 the record.
 """
 
+import inspect
 import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, NoReturn
@@ -20,7 +21,7 @@ from kafkalite.errors import (
 )
 from kafkalite.runtime.log import plural
 from kafkalite.sql.claim import Claim
-from kafkalite.sql.event_time import NO_TIME
+from kafkalite.sql.event_time import NO_TIME, latest_plausible_ms
 from kafkalite.sql.late import open_late_topic, send_late
 from kafkalite.streams.checkpoint import Checkpoint, SavedProgress
 from kafkalite.streams.inputs import Inputs
@@ -166,20 +167,33 @@ class Run:
 
         after_last_ms = schedule.start_of(last_ms) + schedule.size_ms
         following = self._inputs.earliest(after_last_ms)
-        if is_chosen_by_record and following and schedule.start_of(following[0]) - after_last_ms > max_gap_ms:
-            self._refuse_gap(after_last_ms, earliest)  # The first record is the likely outlier, so it is not processed.
+        if is_chosen_by_record and following is not None and following[0] <= latest_plausible_ms():
+            # The first record is the likely outlier, so it is not processed.
+            is_gap_too_long = schedule.start_of(following[0]) - after_last_ms > max_gap_ms
+            if is_gap_too_long:
+                self._refuse_gap(after_last_ms, earliest)
         return start_ms, after_last_ms
 
     def _refuse_gap(self, from_ms: int, first: tuple[int, str] | None) -> NoReturn:
         following = self._inputs.earliest(from_ms)
         assert following is not None
         timestamp_ms, place = following
-        origin = "" if first is None else f" Its first record, in {first[1]}, is from {time_of(first[0]).isoformat()}."
+        if timestamp_ms > latest_plausible_ms():
+            remedy = (
+                "That is ahead of the clock, so start= would make current records late. All earlier periods are "
+                "committed: run with until='end', which leaves that record open"
+            )
+        elif first is None:
+            remedy = "Pass start= with that time to skip the empty periods, or choose a larger size"
+        else:
+            remedy = (
+                f"Its first record, in {first[1]}, is from {time_of(first[0]).isoformat()}. Pass start= to skip all "
+                "records before a time, or choose a larger size"
+            )
         raise ConfigError(
             f"processor {self._job.name!r} would be called for more than {MAX_EMPTY_PERIODS:,} empty periods in a row, "
             f"from {time_of(from_ms).isoformat()} until the record in {place}, which is from "
-            f"{time_of(timestamp_ms).isoformat()}.{origin} Pass start= with the time of the next period that you "
-            "want, or choose a larger size"
+            f"{time_of(timestamp_ms).isoformat()}. {remedy}"
         )
 
     def _process_stretch(self, start_ms: int, end_ms: int) -> None:
@@ -220,7 +234,7 @@ class Run:
                     call_end_ms = min(end_ms, reached_ms + schedule.max_periods * schedule.size_ms)
                     period = Period(reached_ms, call_end_ms, records, dict(state), transaction)
                     called.append(period)
-                    self._job.handler(period)
+                    _refuse_unfinished(self._job.handler(period))
                     state = _checked_state(period.state)
                     reached_ms = call_end_ms
                 checkpoint = self._send_progress(transaction, reached_ms, state)
@@ -287,6 +301,17 @@ def _refuse_ending(*_: object, **__: object) -> NoReturn:
     raise TransactionStateError(
         "a handler cannot end period.tx, because it commits together with the processor's position: return to commit, "
         "or raise an exception to abort"
+    )
+
+
+def _refuse_unfinished(result: object) -> None:
+    """Raise `ConfigError` if a handler has only returned its work, which the commit would skip for good."""
+    if inspect.iscoroutine(result) or inspect.isgenerator(result):
+        result.close()
+    elif not inspect.isawaitable(result) and not inspect.isasyncgen(result):
+        return
+    raise ConfigError(
+        f"the handler has returned {result!r}, which nothing runs: do the work without `async` and `yield`"
     )
 
 

@@ -339,12 +339,16 @@ def _sql_type(arrow_type: pa.DataType) -> str:
     return _SQL_TYPES.get(arrow_type, UNKNOWN_TYPE)
 
 
+def is_pandas(table: object) -> bool:
+    """Return whether a table is a pandas frame. A program that has one has imported pandas, which is optional."""
+    frame_type = getattr(sys.modules.get("pandas"), "DataFrame", None)
+    return frame_type is not None and isinstance(table, frame_type)
+
+
 def _open_table(table: Any) -> pa.RecordBatchReader:
     """Return any kind of table as an Arrow stream. Raises `SerializationError`."""
     try:
-        # pandas is optional, and need not be imported here: a user who has one of its frames has already done so.
-        pandas_frame_type = getattr(sys.modules.get("pandas"), "DataFrame", None)
-        if pandas_frame_type is not None and isinstance(table, pandas_frame_type):
+        if is_pandas(table):
             table = _from_pandas(table)
         reader = pa.RecordBatchReader.from_stream(table)
     except ConfigError:

@@ -354,10 +354,14 @@ def test_a_task_that_scans_a_busy_topic_and_writes_elsewhere_finishes(app: Tasks
     assert values(reports.read()) == [0]
 
 
-@blocking_only("asyncio shows no records")
-def test_a_notebook_shows_a_topic_without_adding_a_precondition(store: Store) -> None:
-    orders = store.topic("orders")
+@blocking_only("asyncio finds the columns in a thread")
+def test_the_columns_of_a_streaming_query_are_found_outside_the_transaction(store: Store) -> None:
+    pytest.importorskip("duckdb")
+    orders = store.topic("orders", value=dict)
+    orders.append({"item": "tea"})
+    result = store.sql("SELECT item FROM orders EMIT CHANGES")
 
     with store.transaction() as tx:
-        tx.send(orders, b"tea")
-        assert "orders" in orders._repr_html_()
+        tx.send(orders, {"item": "cake"})
+
+        assert result.columns == ("item",)

@@ -57,6 +57,20 @@ def test_the_columns_may_come_from_append_table(store):
     assert table.select(["amount", "time"]).to_pylist() == [{"amount": 2.5, "time": START}]
 
 
+def test_the_columns_may_come_from_an_empty_table(store, meter):
+    meter.add(0)
+    with store.transaction() as tx:
+        tx.send_table(store.topic("alerts"), pa.table({"delay": [2.5]})[:0])
+    types = []
+
+    def look(period):
+        types.append(period.table("alerts")["delay"].type)
+
+    Processor(store, "p", ["readings", "alerts"], look, size=MINUTE, grace=MINUTE).run(until="final")
+
+    assert types == [pa.float64()]
+
+
 def test_a_topic_without_known_columns_is_refused(store):
     topic = store.topic("sales", value=dict)
     topic.append({"amount": 1})
@@ -328,6 +342,16 @@ def test_reset_does_not_empty_an_input(meter):
 
 async def coroutine(_period):
     pass
+
+
+def test_a_handler_that_returns_a_coroutine_commits_nothing(meter):
+    meter.add(0)
+
+    with pytest.raises(ConfigError, match="coroutine"):
+        meter.processor(lambda period: coroutine(period)).run(until="final")  # noqa: PLW0108
+    meter.processor().run(until="final")
+
+    assert meter.output() == [(0, [0])]
 
 
 @pytest.mark.parametrize(

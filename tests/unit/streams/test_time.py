@@ -142,6 +142,18 @@ def test_a_record_from_1970_is_named_and_start_skips_it(store):
     assert meter.late() == []
 
 
+def test_a_record_far_in_the_future_does_not_keep_the_others_from_closing(store):
+    meter = Meter(store)
+    meter.add(0, 100 * 365 * 24 * 60, 1)
+
+    with pytest.raises(ConfigError, match=r"offset 1.*until='end'"):
+        meter.processor().run(until="final")
+    meter.add(2, 3)
+    meter.processor().run(until="end")
+
+    assert meter.output() == [(0, [0]), (1, [1]), (2, [2])]
+
+
 def test_start_skips_a_long_gap_but_no_record(store):
     meter = Meter(store)
     meter.add(0, 1)
