@@ -5,7 +5,6 @@ the record.
 """
 
 import inspect
-import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, NamedTuple, NoReturn
 
@@ -19,7 +18,7 @@ from kafkalite.errors import (
     SerializationError,
     TransactionStateError,
 )
-from kafkalite.runtime.log import plural
+from kafkalite.runtime.log import log, plural
 from kafkalite.sql.claim import Claim
 from kafkalite.sql.event_time import NO_TIME, latest_plausible_ms
 from kafkalite.sql.late import open_late_topic, send_late
@@ -36,7 +35,7 @@ COMMIT_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.05
 PROGRESS_SECONDS: Final = 10.0
 
-_log: Final = logging.getLogger("kafkalite.streams")
+_log: Final = log("kafkalite.streams")
 
 
 class Job(NamedTuple):
