@@ -14,6 +14,7 @@ import kafkalite
 from kafkalite import Acl, Store, TopicPartition
 from kafkalite.api import producer as producer_module
 from kafkalite.api.store import engine_of
+from kafkalite.api.writing import buffer
 from kafkalite.backend.topic_state import TopicState
 from kafkalite.local import backend
 from kafkalite.local.transactions.transactional_id import TransactionalIdClaim
@@ -152,7 +153,8 @@ def test_an_acl_decision_ignores_other_resources() -> None:
 
 def test_unused_topics_and_claims_are_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "MAX_CACHED_TOPICS", 2)
-    monkeypatch.setattr(producer_module, "MAX_TARGETS", 2)
+    monkeypatch.setattr(producer_module, "MAX_TOPICS", 2)
+    monkeypatch.setattr(buffer, "MAX_TOPICS", 2)
     monkeypatch.setattr(backend, "MAX_UNUSED_CLAIMS", 2)
     before = instances(TopicState), instances(TransactionalIdClaim)
     with kafkalite.connect(tmp_path / "store", durability="none") as store, store.producer() as producer:

@@ -8,8 +8,9 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from kafkalite import Producer, ShareGroup, Store
+from kafkalite import ShareGroup, Store
 from kafkalite.api.groups.loops import Loops
+from kafkalite.api.writing.failures import FailureLog
 from kafkalite.api.writing.scans import Scans
 from kafkalite.api.writing.write_order import EarlierSends
 from tests.integration.stress.programs.draft import Feature
@@ -38,15 +39,15 @@ def limit_the_time_of_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def read_without_storing_sends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(EarlierSends, "store_without_retries", lambda self, deadline: None)
+    monkeypatch.setattr(EarlierSends, "store_or_raise", lambda self, timeout: None)
 
 
 def report_no_failed_sends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Producer, "_raise_new_failures", lambda self, raised_earlier: None)
+    monkeypatch.setattr(FailureLog, "raise_new", lambda self, raised_earlier: None)
 
 
 def check_no_scans(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Scans, "add", lambda self, ends, partition_count: None)
+    monkeypatch.setattr(Scans, "add", lambda self, extent: None)
 
 
 CANARIES: Final = {
