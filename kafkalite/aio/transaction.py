@@ -339,7 +339,7 @@ class Transaction(metaclass=AnswersHabits):
         key: str | None = None,
         timestamp: str | None = None,
     ) -> Coroutine[Any, Any, int]:
-        """Add one record for each row of a table, converted as in `Topic.append_table`. If this raises, none is added.
+        """Add one record for each row of a table, converted as in `Topic.append_table`. A failed call adds none.
 
         The rest is as in `kafkalite.Transaction.send_table`.
 

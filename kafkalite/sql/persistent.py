@@ -371,9 +371,8 @@ class QueryExecution:
                 new_letters = self._letters(step.records, step.error)
                 size = sum(LETTER_OVERHEAD + len(msgspec.msgpack.encode(letter)) for letter in new_letters)
                 if new_letters and letters and letter_bytes + size > MAX_LETTER_BYTES and not is_atomic:
-                    self._commit(
-                        records, letters, late, counts
-                    )  # the failing record has changed no state or position yet
+                    # The failing record has changed no state or position yet.
+                    self._commit(records, letters, late, counts)
                     records = []
                     letters = []
                     late = []

@@ -11,13 +11,14 @@ from kafkalite import Store, Topic
 from kafkalite.errors import ConfigError, GroupNotFoundError
 from kafkalite.formats.records.dead_letter import LATE_SUFFIX
 from kafkalite.formats.tables import declared
+from kafkalite.model import EPOCH
 from kafkalite.sql import catalog
 from kafkalite.sql.claim import Claim
 from kafkalite.sql.event_time import IDLE
 from kafkalite.streams.checkpoint import Checkpoint, SavedProgress
 from kafkalite.streams.period import Period
 from kafkalite.streams.run import Counts, Job, Run
-from kafkalite.streams.schedule import EPOCH, MILLISECOND, Schedule
+from kafkalite.streams.schedule import MILLISECOND, Schedule
 
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
 

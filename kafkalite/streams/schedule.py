@@ -1,11 +1,11 @@
 """Where a processor's periods begin and close. All times are milliseconds since the Unix epoch."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from kafkalite.formats.tables.layout import EARLIEST_MS, LATEST_MS
+from kafkalite.model import EPOCH
 
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MILLISECOND: Final = timedelta(milliseconds=1)
 
 

@@ -160,11 +160,10 @@ class CommitQueue:
         queued_batches = batches.intersection(self.waiting())
         pending_count = sum(batch.count for batch in queued_batches if not batch.has_outcome)
         if pending_count:
-            verb = "was" if pending_count == 1 else "were"
             advice = "check why the store is slow" if error is None else f"fix the cause ({error})"
             raise KafkaTimeoutError(
-                f"{plural(pending_count, 'record')} {verb} not committed in the time allowed, and may still be: allow "
-                f"more time, or {advice}"
+                f"{plural(pending_count, 'record was', 'records were')} not committed in the time allowed, and may "
+                f"still be: allow more time, or {advice}"
             ) from error
 
         self.callbacks.wait(deadline, has_unsubmitted=any(batch.has_callbacks for batch in queued_batches))

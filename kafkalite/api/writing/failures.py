@@ -254,8 +254,7 @@ def delivery_error(entries: Iterable[Entry], prefix: str = "") -> DeliveryError 
 
     outcomes = []
     if uncommitted_count:
-        verb = "was" if uncommitted_count == 1 else "were"
-        outcomes.append(f"{plural(uncommitted_count, 'record')} {verb} not committed")
+        outcomes.append(f"{plural(uncommitted_count, 'record was', 'records were')} not committed")
     if uncertain_count:
         outcomes.append(f"{plural(uncertain_count, 'record')} may or may not be committed")
     if not outcomes:
